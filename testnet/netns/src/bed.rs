@@ -66,6 +66,20 @@ impl Start {
             program: None,
         }
     }
+
+    /// With a further flag.
+    #[must_use]
+    pub fn with(mut self, flag: impl Into<String>) -> Self {
+        self.flags.push(flag.into());
+        self
+    }
+
+    /// With another program than the tested one.
+    #[must_use]
+    pub fn run_by(mut self, program: PathBuf) -> Self {
+        self.program = Some(program);
+        self
+    }
 }
 
 /// A network with nodes on its hosts.
@@ -270,13 +284,16 @@ impl Bed {
         Some(status)
     }
 
-    /// The program of the node on a host, for another subcommand.
-    pub(crate) fn command(&self, host: &str) -> anyhow::Result<Command> {
+    /// A subcommand of the node's program, with the words of `line`, in the host's directory.
+    pub(crate) fn command(&self, host: &str, line: &str) -> anyhow::Result<Command> {
         let node = self
             .nodes
             .get(host)
             .with_context(|| format!("{host}: no node was started"))?;
-        self.program(host, node.start.program.as_ref().unwrap_or(&self.program))
+        let program = node.start.program.as_ref().unwrap_or(&self.program);
+        let mut command = self.program(host, program)?;
+        command.args(line.split(' ')).current_dir(directory(host));
+        Ok(command)
     }
 
     /// A program on a host, with a clean environment.
@@ -320,10 +337,12 @@ impl Bed {
         Ok(())
     }
 
-    /// Hosts whose log contains `text`.
-    pub fn logged(&self, text: &str) -> Vec<&str> {
-        let hosts = self.nodes.keys().map(String::as_str);
-        hosts.filter(|host| log_of(host).contains(text)).collect()
+    /// Fails if a node has banned a peer.
+    pub(crate) fn ensure_no_ban(&self) -> anyhow::Result<()> {
+        let has_banned = |host: &&String| log_of(host).contains("PEER_ABUSE");
+        let banned: Vec<_> = self.nodes.keys().filter(has_banned).collect();
+        ensure!(banned.is_empty(), "{banned:?} banned a peer");
+        Ok(())
     }
 }
 

@@ -1,6 +1,6 @@
 //! The cases: situations that users have, each with the limit that users can rely on.
 
-use std::{fmt, pin::Pin, time::Duration};
+use std::{pin::Pin, time::Duration};
 
 use crate::Bed;
 
@@ -31,6 +31,7 @@ const MB: usize = 1_000_000;
 type Running<'a> = Pin<Box<dyn Future<Output = anyhow::Result<Duration>> + 'a>>;
 
 /// A situation, and what users expect in it.
+#[derive(Debug)]
 pub struct Case {
     /// Name on the command line.
     pub name: &'static str,
@@ -39,14 +40,6 @@ pub struct Case {
     /// Limit for the measured time.
     pub limit: Duration,
     pub(crate) run: for<'a> fn(&'a mut Bed, Duration) -> Running<'a>,
-}
-
-impl fmt::Debug for Case {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Case")
-            .field("name", &self.name)
-            .finish_non_exhaustive()
-    }
 }
 
 /// Makes the table of cases. A row has the name, the limit in seconds, the function and the claim.

@@ -1,15 +1,18 @@
 //! Applications, and files that members send each other.
 
-use std::{fs, process::Output, time::Duration};
+use std::{fs, process::Stdio, time::Duration};
 
 use anyhow::{Context, bail, ensure};
-use opus_harness::{poll_for, scaled};
+use opus_harness::{errors, noise, poll_for, scaled};
 use opus_ipc::message::AppShow;
-use tokio::time::{Instant, timeout};
+use tokio::{
+    process::Child,
+    time::{Instant, timeout},
+};
 
 use crate::{
     Bed,
-    bed::{ask, directory, socket},
+    bed::{ask, directory},
 };
 
 /// Application that carries complete files.
@@ -111,61 +114,36 @@ impl Bed {
         for host in to {
             let received = fs::read(directory(host).join("received")).unwrap_or_default();
             if received != sent {
-                let errors = outputs.iter().filter_map(|(name, output)| match output {
+                let causes = outputs.iter().filter_map(|(name, output)| match output {
                     Ok(Ok(output)) if output.status.success() => None,
-                    Ok(Ok(output)) => Some(format!("{name}: {}", errors(output))),
+                    Ok(Ok(output)) => Some(format!("{name}: {}", errors(output).trim())),
                     Ok(Err(error)) => Some(format!("{name}: {error}")),
                     Err(_) => Some(format!("{name}: no end")),
                 });
                 let (has, after) = (received.len(), took.as_secs_f64());
-                let errors = errors.collect::<Vec<_>>().join("; ");
-                bail!("{host} has {has} of {bytes} bytes after {after:.0} s: {errors}");
+                let causes = causes.collect::<Vec<_>>().join("; ");
+                bail!("{host} has {has} of {bytes} bytes after {after:.0} s: {causes}");
             }
         }
         Ok(took)
     }
 
-    fn start_transfer(
-        &self,
-        host: &str,
-        line: &str,
-    ) -> anyhow::Result<(String, tokio::process::Child)> {
-        let mut command = self.command(host)?;
-        command
-            .args(line.split(' '))
-            .arg("--socket")
-            .arg(socket(host))
-            .current_dir(directory(host))
-            .stdout(std::process::Stdio::null())
-            .stderr(std::process::Stdio::piped());
+    fn start_transfer(&self, host: &str, line: &str) -> anyhow::Result<(String, Child)> {
+        let mut command = self.command(host, &format!("{line} --socket socket"))?;
+        command.stdout(Stdio::null()).stderr(Stdio::piped());
         let verb = line.split(' ').next().unwrap_or_default();
         Ok((format!("{verb} at {host}"), command.spawn()?))
     }
 
     /// Runs a subcommand of `opus-node` in the host's directory.
     pub async fn opus(&self, host: &str, line: &str) -> anyhow::Result<String> {
-        let mut command = self.command(host)?;
-        command.args(line.split(' ')).current_dir(directory(host));
-        let output = command.output().await.context("cannot run nsenter")?;
+        let output = self.command(host, line)?.output().await;
+        let output = output.context("cannot run nsenter")?;
         ensure!(
             output.status.success(),
             "{host}: {line}: {}",
-            errors(&output)
+            errors(&output).trim()
         );
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
-}
-
-fn errors(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).trim().to_owned()
-}
-
-/// Bytes that do not repeat within a frame.
-pub(crate) fn noise(bytes: usize) -> Vec<u8> {
-    let word = |n: u64| {
-        n.wrapping_mul(0x9e37_79b9_7f4a_7c15)
-            .rotate_left(29)
-            .to_le_bytes()
-    };
-    (1..).flat_map(word).take(bytes).collect()
 }

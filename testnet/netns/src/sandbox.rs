@@ -1,11 +1,6 @@
 //! The namespaces of one case, and their end.
 
-use std::{
-    io::Read,
-    path::Path,
-    process::{Command, Stdio},
-    thread,
-};
+use std::{io::Read, path::Path, process::Command, thread};
 
 use anyhow::Context;
 
@@ -54,19 +49,16 @@ pub(crate) fn enter() -> anyhow::Result<()> {
         std::process::exit(ORPHANED.into());
     });
     // In memory, and visible only here. iproute2 keeps its namespaces below the same directory.
-    let mut mount = Command::new("mount");
-    feed(
-        mount
-            .args(["-t", "tmpfs", "none", "/run"])
-            .stdin(Stdio::null()),
-        "",
-    )
-    .context("cannot mount a directory in memory")?;
+    mount("-t tmpfs none /run").context("cannot mount a directory in memory")?;
     std::fs::create_dir(NAMESPACES).with_context(|| format!("cannot create {NAMESPACES}"))
 }
 
 /// Mounts a `/proc` that shows the processes of this case under their own ids.
 pub(crate) fn mount_proc() -> anyhow::Result<()> {
-    let mut mount = Command::new("mount");
-    feed(mount.args(["-t", "proc", "proc", "/proc"]), "").context("cannot mount /proc")
+    mount("-t proc proc /proc").context("cannot mount /proc")
+}
+
+/// Runs `mount` with the words of `line`.
+pub(crate) fn mount(line: &str) -> anyhow::Result<()> {
+    feed(Command::new("mount").args(line.split(' ')), "")
 }

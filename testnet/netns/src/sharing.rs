@@ -24,11 +24,9 @@ pub(crate) const RELAYS: [&str; 2] = ["p1", "p2"];
 
 /// Settings of a node without rate limits, for which either public node suffices.
 pub(crate) fn unlimited() -> Start {
-    let limits = ["up", "down"].map(|key| format!("--set=limits.{key}=none"));
-    Start {
-        flags: limits.into(),
-        ..Start::from(&RELAYS)
-    }
+    Start::from(&RELAYS)
+        .with("--set=limits.up=none")
+        .with("--set=limits.down=none")
 }
 
 impl Bed {
@@ -47,10 +45,7 @@ impl Bed {
             let host = format!("{}1", home.name);
             self.spawn(&host, start(&host))?;
         }
-        let relayed = self.lasts(2 * PATIENCE, Duration::ZERO, |host, status| {
-            (host == "a1" && status.reach != "relayed").then(|| "has no relay".to_owned())
-        });
-        relayed.await.map(drop)
+        self.relayed("a1", 2 * PATIENCE).await.map(drop)
     }
 
     /// Starts a server at `a1`, and shares it.
@@ -86,12 +81,10 @@ impl Bed {
     /// Starts a subcommand that runs until the case ends, and waits until it is ready.
     async fn keep_running(&self, host: &str, line: &str) -> anyhow::Result<()> {
         let dir = directory(host);
-        self.command(host)?
-            .args(line.split(' '))
+        self.command(host, line)?
             .args(["--json", "--socket", "socket"])
             .stdout(File::create(dir.join(EVENTS))?)
             .stderr(File::options().append(true).open(dir.join("log"))?)
-            .current_dir(dir)
             .kill_on_drop(false)
             .spawn()?;
         let ready = poll_for(scaled(PATIENCE), async || events(host, "ready").pop()).await;

@@ -13,7 +13,7 @@ use tokio::{
 
 use crate::{
     Bed,
-    bed::{POLL_INTERVAL, ask, directory, socket},
+    bed::{POLL_INTERVAL, ask, directory},
 };
 
 /// Bytes of a line, and the time between two: 1.6 Mbit/s.
@@ -78,11 +78,7 @@ impl Bed {
     }
 
     fn client(&self, host: &str, line: &str) -> anyhow::Result<Command> {
-        let mut command = self.command(host)?;
-        command
-            .args(line.split(' '))
-            .arg("--socket")
-            .arg(socket(host));
+        let mut command = self.command(host, &format!("{line} --socket socket"))?;
         command.stdout(Stdio::null()).stderr(Stdio::null());
         Ok(command)
     }

@@ -49,16 +49,18 @@ pub(crate) struct CheckedStream {
 
 impl Bed {
     pub(crate) fn echo_server(&self, host: &str) -> anyhow::Result<EchoServer> {
-        let bind = || net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, SERVER_PORT));
-        let listener = self.net.host(host)?.enter(bind)??;
-        listener.set_nonblocking(true)?;
+        let listener = self.listen(host, SERVER_PORT)?;
         let resets = Arc::new(Semaphore::new(0));
-        tokio::spawn(accept(
-            TcpListener::from_std(listener)?,
-            Arc::clone(&resets),
-        ));
+        tokio::spawn(accept(listener, Arc::clone(&resets)));
         tokio::spawn(echo_datagrams(self.udp_socket(host, SERVER_PORT)?));
         Ok(EchoServer { resets })
+    }
+
+    pub(crate) fn listen(&self, host: &str, port: u16) -> anyhow::Result<TcpListener> {
+        let bind = || net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, port));
+        let listener = self.net.host(host)?.enter(bind)??;
+        listener.set_nonblocking(true)?;
+        Ok(TcpListener::from_std(listener)?)
     }
 
     pub(crate) fn udp_socket(&self, host: &str, port: u16) -> anyhow::Result<UdpSocket> {

@@ -49,6 +49,14 @@ impl Bed {
         self.lasts(limit, SETTLED, wrong).await
     }
 
+    /// Returns the time until the node on a host has a relay.
+    pub(crate) async fn relayed(&mut self, at: &str, limit: Duration) -> anyhow::Result<Duration> {
+        let wrong = |host: &str, status: &Status| {
+            (host == at && status.reach != "relayed").then(|| format!("has reach {}", status.reach))
+        };
+        self.lasts(limit, Duration::ZERO, wrong).await
+    }
+
     pub(crate) async fn lasts(
         &mut self,
         limit: Duration,

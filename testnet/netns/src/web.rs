@@ -1,15 +1,12 @@
 //! A service at home, and its clients at gateways.
 
-use std::{
-    net::{Ipv4Addr, TcpListener},
-    time::Duration,
-};
+use std::time::Duration;
 
 use anyhow::Context;
-use opus_harness::scaled;
+use opus_harness::{attachment, scaled};
 use opus_ipc::{
     client::{Attachment, Client},
-    message::{AppAttach, As, Port, Proto, RouteResolve},
+    message::{As, Port, Proto, RouteResolve},
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -37,41 +34,20 @@ const GREETING: &[u8] = b"hello";
 /// Pause of a client before it tries again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A replica. It ends when this is dropped.
-#[derive(Debug)]
-pub(crate) struct Replica {
-    #[expect(
-        dead_code,
-        reason = "the node removes the replica when its program disconnects"
-    )]
-    attachment: (Client, Attachment),
-    serving: tokio::task::JoinHandle<()>,
-}
-
-impl Drop for Replica {
-    fn drop(&mut self) {
-        self.serving.abort();
-    }
-}
+/// The node removes a replica when this is dropped.
+pub(crate) type Replica = (Client, Attachment);
 
 impl Bed {
     /// Starts a replica of the service on a host.
     pub(crate) async fn serve(&self, host: &str) -> anyhow::Result<Replica> {
-        let space = self.net.host(host)?;
-        let listener =
-            space.enter(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, REPLICA_PORT)))??;
-        listener.set_nonblocking(true)?;
-        let listener = tokio::net::TcpListener::from_std(listener)?;
-        let serving = tokio::spawn(async move {
+        let listener = self.listen(host, REPLICA_PORT)?;
+        tokio::spawn(async move {
             while let Ok((mut client, _)) = listener.accept().await {
                 // A client that is gone needs no answer.
                 drop(client.write_all(GREETING).await);
             }
         });
-        Ok(Replica {
-            attachment: attach_replica(host, SERVICE, REPLICA_PORT).await?,
-            serving,
-        })
+        attach_replica(host, SERVICE, REPLICA_PORT).await
     }
 
     /// A client at the gateway of a host repeats its request until the service answers. Returns the
@@ -109,22 +85,11 @@ impl Bed {
 }
 
 /// Announces a server as a replica, in a way that every released node understands.
-pub(crate) async fn attach_replica(
-    host: &str,
-    app: &str,
-    port: u16,
-) -> anyhow::Result<(Client, Attachment)> {
+pub(crate) async fn attach_replica(host: &str, app: &str, port: u16) -> anyhow::Result<Replica> {
     let client = Client::connect(&[socket(host)], "replica").await?;
-    let attach = AppAttach {
-        app: app.to_owned(),
-        role: As::Replica,
-        lease: None,
-        ports: Some(vec![Port {
-            proto: Proto::Tcp,
-            port,
-        }]),
-        resume: None,
-    };
+    let proto = Proto::Tcp;
+    let mut attach = attachment(app, As::Replica);
+    attach.ports = Some(vec![Port { proto, port }]);
     let attachment = client.attach(attach).await?;
     Ok((client, attachment))
 }

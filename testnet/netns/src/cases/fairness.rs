@@ -80,10 +80,7 @@ pub(super) async fn relay_limit(bed: &mut Bed, _: Duration) -> anyhow::Result<Du
             "p2" => "--set=carry=attached".to_owned(),
             _ => return unlimited(),
         };
-        Start {
-            flags: vec![flag],
-            ..Start::from(&RELAYS)
-        }
+        Start::from(&RELAYS).with(flag)
     });
     started.await?;
     bed.share_echo().await?;

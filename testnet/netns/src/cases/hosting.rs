@@ -3,7 +3,7 @@
 use std::{fs, time::Duration};
 
 use anyhow::{Context, ensure};
-use opus_harness::scaled;
+use opus_harness::{noise, scaled};
 use opus_ipc::message::MarketShow;
 use rustix::process::Signal;
 use tokio::{
@@ -16,7 +16,6 @@ use tokio::{
 use crate::{
     Bed, Fault, Line,
     bed::{PATIENCE, ask, directory},
-    files::noise,
     sandbox,
 };
 

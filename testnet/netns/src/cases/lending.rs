@@ -110,10 +110,7 @@ pub(super) async fn carry_nothing(bed: &mut Bed, limit: Duration) -> anyhow::Res
     let program = released::unpack(Release::FIRST)?;
     let settings = |number| match number {
         2 => setting("carry=nothing"),
-        _ => Start {
-            program: Some(program.clone()),
-            ..Start::default()
-        },
+        _ => Start::default().run_by(program.clone()),
     };
     // More sinks than the source has slots.
     start(bed, 15, settings).await?;
@@ -125,8 +122,7 @@ pub(super) async fn carry_nothing(bed: &mut Bed, limit: Duration) -> anyhow::Res
     stream.send(6).await?;
     ensure_idle(bed, &mut stream, "p2").await?;
     ensure_received(bed, &stream, 0.99).await?;
-    let banned = bed.logged("PEER_ABUSE");
-    ensure!(banned.is_empty(), "{banned:?} banned a peer");
+    bed.ensure_no_ban()?;
     Ok(took)
 }
 
@@ -194,10 +190,7 @@ pub(super) async fn start(
 }
 
 pub(super) fn setting(key_and_value: &str) -> Start {
-    Start {
-        flags: vec!["--set".to_owned(), key_and_value.to_owned()],
-        ..Start::default()
-    }
+    Start::default().with(format!("--set={key_and_value}"))
 }
 
 pub(super) fn hosts(numbers: RangeInclusive<u8>) -> Vec<String> {

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use opus_ipc::message::Status;
 use tokio::time::{Instant, sleep};
 
-use super::MB;
+use super::{MB, lending};
 use crate::{
     Bed, Fault, Home, Line, Nat, Start, files::FILES, internet::PORT, sandbox, usage::Usage,
 };
@@ -19,6 +19,9 @@ const WINDOW: Duration = Duration::from_secs(10);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// A file that takes longer than [`WINDOW`] at [`RATE`].
 const FILE_BYTES: usize = 11 * MB;
+
+/// `limits.month` in the cases on months, bytes.
+const MONTH: u64 = 20_000_000;
 
 #[derive(Clone, Copy, Debug)]
 enum Over {
@@ -51,19 +54,14 @@ pub(super) async fn up_lossy(bed: &mut Bed, limit: Duration) -> anyhow::Result<D
 
 /// Uses up the month, crashes, goes offline, and returns. Returns the time of the return.
 pub(super) async fn month(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
-    const MONTH: u64 = 20_000_000;
     start(bed, Over::Tcp, "limits.up=none").await?;
     bed.opus("p1", "limit --month 20MB --socket socket").await?;
     let cut_off = bed
         .send("p1", &["p2"], 30 * MB, Duration::from_secs(3))
         .await;
     ensure!(cut_off.is_err(), "30 MB passed a month of 20 MB");
-    let (wire, counted) = (bed.usage("p1")?.bytes, month_bytes(bed).await?);
-    bed.note(format!(
-        "{:.2} of the month used",
-        wire as f64 / MONTH as f64
-    ));
-    ensure!((MONTH * 7 / 10..=MONTH).contains(&wire), "{wire} bytes");
+    ensure_month_used(bed)?;
+    let counted = month_bytes(bed).await?;
     bed.crash("p1").await?;
     bed.restart("p1").await?;
     let recovered = month_bytes(bed).await?;
@@ -85,7 +83,6 @@ pub(super) async fn month(bed: &mut Bed, limit: Duration) -> anyhow::Result<Dura
 /// The limit is set while the receiver runs, so QUIC's window does not fit it. Returns the time
 /// until the subscriber has ended.
 pub(super) async fn month_receiver(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
-    const MONTH: u64 = 20_000_000;
     start(bed, Over::Quic, "limits.down=none").await?;
     bed.opus("p1", "limit --month 20MB --socket socket").await?;
     let begun = Instant::now();
@@ -95,12 +92,7 @@ pub(super) async fn month_receiver(bed: &mut Bed, limit: Duration) -> anyhow::Re
         errors.contains("subscribe at p1") && errors.contains("limits.month"),
         "{errors}"
     );
-    let wire = bed.usage("p1")?.bytes;
-    bed.note(format!(
-        "{:.2} of the month used",
-        wire as f64 / MONTH as f64
-    ));
-    ensure!((MONTH * 7 / 10..=MONTH).contains(&wire), "{wire} bytes");
+    ensure_month_used(bed)?;
     Ok(took)
 }
 
@@ -108,16 +100,12 @@ pub(super) async fn month_receiver(bed: &mut Bed, limit: Duration) -> anyhow::Re
 /// transfer.
 pub(super) async fn accounts(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
     bed.build(3, Line::V4, &[])?;
-    for (host, setting) in [
+    for (host, value) in [
         ("p1", "limits.up=20Mbit/s"),
         ("p2", "carry=all"),
         ("p3", "carry=nothing"),
     ] {
-        let start = Start {
-            flags: vec![format!("--set={setting}")],
-            ..Start::default()
-        };
-        bed.start(host, start).await?;
+        bed.start(host, lending::setting(value)).await?;
     }
     bed.ready().await?;
     bed.deploy("p1").await?;
@@ -170,6 +158,14 @@ pub(super) async fn circuits(bed: &mut Bed, limit: Duration) -> anyhow::Result<D
     bed.settles(limit, is_relayed(false)).await
 }
 
+fn ensure_month_used(bed: &mut Bed) -> anyhow::Result<()> {
+    let wire = bed.usage("p1")?.bytes;
+    let used = wire as f64 / MONTH as f64;
+    bed.note(format!("{used:.2} of the month used"));
+    ensure!((MONTH * 7 / 10..=MONTH).contains(&wire), "{wire} bytes");
+    Ok(())
+}
+
 async fn month_bytes(bed: &mut Bed) -> anyhow::Result<u64> {
     let traffic = bed.status("p1").await.and_then(|status| status.traffic);
     Ok(traffic.context("p1 reports no traffic")?.month)
@@ -194,10 +190,8 @@ async fn start(bed: &mut Bed, over: Over, setting: &str) -> anyhow::Result<()> {
         ("p2", format!("--bootstrap=/ip4/{first}/{tail}")),
     ];
     for (host, flag) in own {
-        let start = Start {
-            flags: vec![flag, format!("--listen=/ip4/0.0.0.0/{tail}")],
-            ..Start::from(&[])
-        };
+        let listen = format!("--listen=/ip4/0.0.0.0/{tail}");
+        let start = Start::from(&[]).with(flag).with(listen);
         bed.start(host, start).await?;
     }
     bed.ready().await?;

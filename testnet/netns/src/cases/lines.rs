@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use opus_harness::scaled;
-use opus_ipc::message::{NodeDoctor, UplinkStatus};
+use opus_ipc::message::{NodeDoctor, OverlayShow, UplinkStatus};
 use tokio::time::Instant;
 
 use super::lending::{children, ensure_received, hosts, setting, start};
@@ -56,14 +56,8 @@ pub(super) async fn weak_parent(bed: &mut Bed, limit: Duration) -> anyhow::Resul
     stream.send(8).await?;
     let mut weak = hosts(2..=5);
     for host in hosts(2..=5) {
-        let place = ask(
-            &host,
-            &opus_ipc::message::OverlayShow {
-                app: LIVE.to_owned(),
-            },
-        )
-        .await?
-        .place;
+        let app = LIVE.to_owned();
+        let place = ask(&host, &OverlayShow { app }).await?.place;
         weak.retain(|it| *it != host || (place.path.len() == 1 && !place.children.is_empty()));
     }
     let weak = weak

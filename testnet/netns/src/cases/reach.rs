@@ -98,11 +98,8 @@ pub(super) async fn dual_stack(bed: &mut Bed, limit: Duration) -> anyhow::Result
     for host in ["p1", "p2", "p3", "a1", "b1"] {
         bed.start(host, Start::default()).await?;
     }
-    let mut over_v6 = Start::from(&[]);
     let first = bed.net.address("p1", false)?;
-    over_v6
-        .flags
-        .push(format!("--bootstrap=/ip6/{first}/udp/4801/quic-v1"));
+    let over_v6 = Start::from(&[]).with(format!("--bootstrap=/ip6/{first}/udp/4801/quic-v1"));
     bed.start("c1", over_v6).await?;
     bed.settles(limit, |host, status| reports(status, host != "a1"))
         .await

@@ -2,7 +2,7 @@
 
 use std::{fs, path::PathBuf, time::Duration};
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use opus_harness::{Release, scaled};
 use opus_ipc::message::DicastShow;
 use tokio::time::{Instant, sleep};
@@ -24,10 +24,7 @@ pub(super) async fn released(bed: &mut Bed, limit: Duration) -> anyhow::Result<D
     let program = unpack(Release::FIRST)?;
     let homes = [Home::new("a", SamePort, 1), Home::new("b", SamePort, 1)];
     bed.build(2, Line::V4, &homes)?;
-    let old = Start {
-        program: Some(program),
-        ..Start::default()
-    };
+    let old = Start::default().run_by(program);
     for (host, start) in [("p1", old.clone()), ("p2", Start::default())] {
         bed.start(host, start).await?;
     }
@@ -38,7 +35,7 @@ pub(super) async fn released(bed: &mut Bed, limit: Duration) -> anyhow::Result<D
     for (from, to) in [("p1", ["p2", "a1"]), ("p2", ["p1", "b1"])] {
         bed.send(from, &to, MB, limit).await?;
     }
-    ensure_no_ban(bed)?;
+    bed.ensure_no_ban()?;
     Ok(took)
 }
 
@@ -111,17 +108,14 @@ pub(super) async fn tunnel_ends(bed: &mut Bed, _: Duration) -> anyhow::Result<Du
             stream.close().await?;
         }
     }
-    ensure_no_ban(bed)?;
+    bed.ensure_no_ban()?;
     Ok(slowest)
 }
 
 /// Relays of `79caafd0` end a circuit after 4 MiB, so the download needs several. Returns its
 /// longest pause. `a2768d6` does not confirm its public address, and therefore does not relay.
 pub(super) async fn tunnel_relay(bed: &mut Bed, _: Duration) -> anyhow::Result<Duration> {
-    let old = Start {
-        program: Some(unpack(Release::SECOND)?),
-        ..Start::from(&RELAYS)
-    };
+    let old = Start::from(&RELAYS).run_by(unpack(Release::SECOND)?);
     let homes = ["a", "b"].map(|name| Home::new(name, RandomPort, 1));
     let started = bed.start_homes(&homes, |host| {
         if RELAYS.contains(&host) {
@@ -136,14 +130,8 @@ pub(super) async fn tunnel_relay(bed: &mut Bed, _: Duration) -> anyhow::Result<D
     let mut download = bed.download("b1", FORWARD_PORT, 10 * MB).await?;
     let pause = download.receive(10 * MB).await?;
     download.close().await?;
-    ensure_no_ban(bed)?;
+    bed.ensure_no_ban()?;
     Ok(pause)
-}
-
-fn ensure_no_ban(bed: &Bed) -> anyhow::Result<()> {
-    let banned = bed.logged("PEER_ABUSE");
-    ensure!(banned.is_empty(), "{banned:?} banned a peer");
-    Ok(())
 }
 
 /// Unpacks a released node, and returns its path.

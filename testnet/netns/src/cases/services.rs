@@ -6,10 +6,10 @@ use anyhow::bail;
 use opus_harness::scaled;
 use tokio::time::{Instant, sleep};
 
+use super::lending::setting;
 use crate::{
     Bed, Home, Line,
     Nat::{Forwarding, RandomPort, SamePort},
-    Start,
     web::{GATEWAY, Replica},
 };
 
@@ -24,11 +24,7 @@ async fn served(bed: &mut Bed, homes: &[Home]) -> anyhow::Result<Replica> {
     bed.build(2, Line::V4, homes)?;
     let hosts: Vec<String> = bed.net.hosts().map(str::to_owned).collect();
     for host in hosts.iter().rev() {
-        let start = Start {
-            flags: vec!["--set".to_owned(), GATEWAY.to_owned()],
-            ..Start::default()
-        };
-        bed.spawn(host, start)?;
+        bed.spawn(host, setting(GATEWAY))?;
     }
     bed.ready().await?;
     bed.deploy("p1").await?;
@@ -42,10 +38,7 @@ pub(super) async fn gateway(bed: &mut Bed, limit: Duration) -> anyhow::Result<Du
         Home::new("c", RandomPort, 1),
     ];
     let _replica = served(bed, &homes).await?;
-    let relayed = bed.lasts(RELAY_WAIT_MAX, Duration::ZERO, |host, status| {
-        (host == "a1" && status.reach != "relayed").then(|| "has no relay".to_owned())
-    });
-    let waited = relayed.await?;
+    let waited = bed.relayed("a1", RELAY_WAIT_MAX).await?;
     let figure = "seconds for which a new network had no relay";
     bed.known(figure, waited.as_secs(), scaled(RELAY_WAIT_MAX).as_secs())?;
     let mut slowest = Duration::ZERO;

@@ -20,6 +20,7 @@ use crate::{
     Nat::{self, RandomPort, SamePort},
     bed::{PATIENCE, directory},
     run::Missing,
+    sandbox::mount,
     sharing::{FORWARD_PORT, unlimited},
     space::feed,
     traffic::{CheckedStream, SERVER_PORT},
@@ -85,10 +86,7 @@ async fn outages(
 /// As root, sshd would switch to users that the namespace lacks, so it runs as `guest`.
 fn start_sshd(bed: &Bed) -> anyhow::Result<()> {
     fs::write("/run/passwd", USERS)?;
-    feed(
-        Command::new("mount").args(["--bind", "/run/passwd", "/etc/passwd"]),
-        "",
-    )?;
+    mount("--bind /run/passwd /etc/passwd")?;
     feed(
         Command::new("ssh-keygen").args(["-ted25519", "-N", "", "-f/run/key"]),
         "",

@@ -7,11 +7,18 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use tokio::{process::Child, time::sleep};
 
 use super::reports;
-use crate::{Bed, Home, Line, Nat::SamePort, Start, bed::directory, run::Missing, space::feed};
+use crate::{
+    Bed, Home, Line,
+    Nat::SamePort,
+    Start,
+    bed::directory,
+    run::{Missing, NODE},
+    sandbox::mount,
+};
 
 /// The first search for a router has failed after this time.
 const ROUTER_BOOT: Duration = Duration::from_secs(13);
@@ -36,21 +43,11 @@ upnp_nat_postrouting_chain=returned
 pub(crate) async fn late_name(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
     for name in ["resolv.conf", "hosts"] {
         fs::write(directory(name), "")?;
-        let mut mount = Command::new("mount");
-        feed(
-            mount
-                .arg("--bind")
-                .arg(directory(name))
-                .arg(format!("/etc/{name}")),
-            "",
-        )?;
+        mount(&format!("--bind {} /etc/{name}", directory(name).display()))?;
     }
     bed.build(1, Line::V4, &[Home::new("a", SamePort, 1)])?;
     bed.start("p1", Start::default()).await?;
-    let mut start = Start::from(&[]);
-    start
-        .flags
-        .push("--bootstrap=/dns4/boot.opus.test/tcp/4801".to_owned());
+    let start = Start::from(&[]).with("--bootstrap=/dns4/boot.opus.test/tcp/4801");
     bed.start("a1", start).await?;
     fs::write(
         directory("hosts"),
@@ -64,35 +61,18 @@ pub(crate) async fn clock_ahead(bed: &mut Bed, limit: Duration) -> anyhow::Resul
     bed.build(2, Line::V4, &[Home::new("a", SamePort, 1)])?;
     bed.start("p1", Start::default()).await?;
     bed.start("p2", Start::default()).await?;
-    let command = bed.command("p1")?;
-    let node = command
-        .as_std()
-        .get_args()
-        .last()
-        .context("no program")?
-        .display();
     let script = directory("ahead");
     // A killed faketime leaves a semaphore, which fails the next one with the same process id.
     fs::write(
         &script,
         format!(
             "#!/bin/sh\nmount -t tmpfs none /dev/shm\n\
-             exec faketime -m --exclude-monotonic -f +2h '{node}' \"$@\"\n"
+             exec faketime -m --exclude-monotonic -f +2h '{NODE}' \"$@\"\n"
         ),
     )?;
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755))?;
-    bed.start(
-        "a1",
-        Start {
-            program: Some(script),
-            ..Start::default()
-        },
-    )
-    .await?;
-    let relayed = bed.lasts(limit, Duration::ZERO, |host, status| {
-        (host == "a1" && status.reach != "relayed").then(|| status.reach.clone())
-    });
-    relayed.await
+    bed.start("a1", Start::default().run_by(script)).await?;
+    bed.relayed("a1", limit).await
 }
 
 pub(crate) async fn upnp(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
