@@ -1,37 +1,26 @@
 //! Certificates for servers on this machine, made for one run.
 
-use std::path::Path;
-
 use anyhow::Context;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use tempfile::TempDir;
 
-/// A temporary directory with `ca.pem`, `cert.pem` and `key.pem`.
-#[derive(Debug)]
-pub(super) struct Certs(TempDir);
-
-impl Certs {
-    /// Creates a CA and one certificate for 127.0.0.1, which all servers share.
-    pub(super) fn make() -> anyhow::Result<Self> {
-        let dir = tempfile::tempdir().context("cannot create the certificate directory")?;
-        let mut authority = CertificateParams::new(Vec::new())?;
-        authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let authority_key = KeyPair::generate()?;
-        let authority = authority.self_signed(&authority_key)?;
-        let names = vec!["127.0.0.1".to_owned(), "localhost".to_owned()];
-        let key = KeyPair::generate()?;
-        let cert = CertificateParams::new(names)?.signed_by(&key, &authority, &authority_key)?;
-        for (name, text) in [
-            ("ca.pem", authority.pem()),
-            ("cert.pem", cert.pem()),
-            ("key.pem", key.serialize_pem()),
-        ] {
-            std::fs::write(dir.path().join(name), text)?;
-        }
-        Ok(Self(dir))
+/// Creates a CA and one certificate for 127.0.0.1, which all servers share. Returns a temporary
+/// directory with `ca.pem`, `cert.pem` and `key.pem`.
+pub(super) fn make() -> anyhow::Result<TempDir> {
+    let dir = tempfile::tempdir().context("cannot create the certificate directory")?;
+    let mut authority = CertificateParams::new(Vec::new())?;
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let authority_key = KeyPair::generate()?;
+    let authority = authority.self_signed(&authority_key)?;
+    let names = vec!["127.0.0.1".to_owned(), "localhost".to_owned()];
+    let key = KeyPair::generate()?;
+    let cert = CertificateParams::new(names)?.signed_by(&key, &authority, &authority_key)?;
+    for (name, text) in [
+        ("ca.pem", authority.pem()),
+        ("cert.pem", cert.pem()),
+        ("key.pem", key.serialize_pem()),
+    ] {
+        std::fs::write(dir.path().join(name), text)?;
     }
-
-    pub(super) fn dir(&self) -> &Path {
-        self.0.path()
-    }
+    Ok(dir)
 }

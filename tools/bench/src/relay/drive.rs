@@ -23,6 +23,10 @@ use super::{
 
 /// Warm-up time for buffers and windows.
 const WARM: Duration = Duration::from_millis(300);
+/// Time over which frames are counted, long enough to even out scheduling.
+const COUNTED: Duration = Duration::from_secs(1);
+/// Number of latency samples.
+const PINGS: usize = 300;
 /// Timeout for each step.
 const LIMIT: Duration = Duration::from_secs(20);
 /// Pause between latency samples, so that they do not overlap.
@@ -39,15 +43,6 @@ const BATCH_MAX: usize = 64;
 
 /// First byte of the final frame.
 const LAST: u8 = 1;
-
-/// The length of a measurement.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Effort {
-    /// Time over which frames are counted.
-    pub(super) count: Duration,
-    /// Number of latency samples.
-    pub(super) pings: usize,
-}
 
 /// Returns once frames pass from end to end.
 pub(super) async fn wait_until_it_flows(line: &Line) -> anyhow::Result<()> {
@@ -74,13 +69,9 @@ pub(super) async fn wait_until_it_flows(line: &Line) -> anyhow::Result<()> {
 }
 
 /// Measures with payloads of `payload` bytes.
-pub(super) async fn measure(
-    line: &Line,
-    payload: usize,
-    effort: Effort,
-) -> anyhow::Result<Figures> {
-    let (frames_per_s, relay_cpu_us) = flood(line, payload, effort.count).await?;
-    let pings = timeout(LIMIT, pings(line, payload, effort.pings));
+pub(super) async fn measure(line: &Line, payload: usize) -> anyhow::Result<Figures> {
+    let (frames_per_s, relay_cpu_us) = flood(line, payload).await?;
+    let pings = timeout(LIMIT, pings(line, payload));
     let mut hops = pings.await.context("a frame is missing")??;
     hops.sort_by(f64::total_cmp);
     Ok(Figures {
@@ -96,7 +87,7 @@ fn is_last(payload: &Bytes) -> bool {
 }
 
 /// Returns frames per second, and a middle server's CPU time per frame in microseconds.
-async fn flood(line: &Line, payload: usize, count: Duration) -> anyhow::Result<(f64, f64)> {
+async fn flood(line: &Line, payload: usize) -> anyhow::Result<(f64, f64)> {
     let room = (WINDOW_BYTES / payload).clamp(1, WINDOW_MAX);
     let room = Arc::new(Semaphore::new(room));
     let stop = Arc::new(AtomicBool::new(false));
@@ -112,7 +103,7 @@ async fn flood(line: &Line, payload: usize, count: Duration) -> anyhow::Result<(
     };
     sleep(WARM).await;
     let (began, cpu, before) = (Instant::now(), line.cpu()?, arrived.load(Relaxed));
-    sleep(count).await;
+    sleep(COUNTED).await;
     let frames = (arrived.load(Relaxed) - before) as f64;
     let cpu = (line.cpu()?.saturating_sub(cpu)).as_secs_f64();
     let wall = began.elapsed().as_secs_f64();
@@ -174,13 +165,13 @@ async fn receive(
 }
 
 /// Sends one frame at a time, and returns each latency per hop in microseconds.
-async fn pings(line: &Line, payload: usize, count: usize) -> anyhow::Result<Vec<f64>> {
+async fn pings(line: &Line, payload: usize) -> anyhow::Result<Vec<f64>> {
     let mut publisher = line.publisher.lock().await;
     let mut subscriber = line.subscriber.lock().await;
     let body = [Bytes::from(vec![0; payload])];
-    let mut times = Vec::with_capacity(count);
+    let mut times = Vec::with_capacity(PINGS);
     let mut came = Vec::new();
-    for _ in 0..count {
+    for _ in 0..PINGS {
         sleep(PAUSE).await;
         let began = Instant::now();
         let arrival = async {

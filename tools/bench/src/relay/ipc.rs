@@ -4,7 +4,7 @@
 //! starts out attached. Frames take the same path: they are queued in call order and acknowledged
 //! once written to the program's socket.
 
-use std::{collections::VecDeque, io, sync::Arc};
+use std::{collections::VecDeque, sync::Arc};
 
 use anyhow::{Context, ensure};
 use async_trait::async_trait;
@@ -12,16 +12,12 @@ use bytes::Bytes;
 use futures::FutureExt;
 use opus_core::{NodeId, OverlayId};
 use opus_ipc::{
-    client::{Answer, Client, Config, Dial, Dialling, Io, Items},
+    client::{Answer, Client, Items},
     message::{Code, Fault, Frame, FramesRecv, FramesSend, Sent},
     serve::{About, Conn, Peer, Reply, Request, Server, Service, Sink},
 };
 use opus_transport::data::{Data, Deliveries, SendBatch};
-use tokio::{
-    net::UnixStream,
-    sync::{Mutex, mpsc},
-    task::unconstrained,
-};
+use tokio::{net::UnixStream, sync::mpsc, task::unconstrained};
 
 use super::line::{Publisher, Subscriber};
 
@@ -129,26 +125,7 @@ async fn program(plane: DataPlane) -> anyhow::Result<Client> {
             server.serve(theirs, Peer::admin()).await;
         }
     });
-    let dial = Box::new(Pair(Mutex::new(Some(ours))));
-    Ok(Client::with(dial, Config::new("bench")).await?)
-}
-
-/// One end of a socket, for one connection.
-#[derive(Debug)]
-struct Pair(Mutex<Option<UnixStream>>);
-
-impl Dial for Pair {
-    fn dial(&self) -> Dialling<'_> {
-        Box::pin(async move {
-            let io = self.0.lock().await.take();
-            let io = io.ok_or(io::ErrorKind::NotConnected)?;
-            Ok(Box::new(io) as Box<dyn Io>)
-        })
-    }
-
-    fn name(&self) -> String {
-        "socket pair".to_owned()
-    }
+    Ok(Client::over(ours, "bench").await?)
 }
 
 /// The publisher. It pipelines calls, and late replies provide back-pressure.

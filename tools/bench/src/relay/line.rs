@@ -1,7 +1,7 @@
 //! The interface common to all systems: a publisher, a chain of servers and a subscriber.
 
 use std::{
-    fmt, fs,
+    fs,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -34,14 +34,6 @@ pub(super) struct Line {
     pub(super) meters: Vec<Meter>,
     /// Keeps the servers running.
     _servers: Box<dyn Send + Sync>,
-}
-
-impl fmt::Debug for Line {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Line")
-            .field("meters", &self.meters)
-            .finish_non_exhaustive()
-    }
 }
 
 impl Line {

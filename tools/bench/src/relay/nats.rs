@@ -9,10 +9,7 @@ use std::{path::Path, process::Command, time::Duration};
 
 use anyhow::Context;
 
-use super::{
-    certs::Certs,
-    line::{Line, Meter},
-};
+use super::line::{Line, Meter};
 use crate::server::{self, Server, free_ports};
 
 /// The server binary, and a hint on installing it.
@@ -27,7 +24,7 @@ pub(super) fn check() -> anyhow::Result<()> {
 }
 
 /// Servers in a line, `relays` of them between the first and the last.
-pub(super) async fn start(relays: usize, certs: &Certs) -> anyhow::Result<Line> {
+pub(super) async fn start(relays: usize, certs: &Path) -> anyhow::Result<Line> {
     let dir = tempfile::tempdir().context("cannot create the configuration directory")?;
     let count = relays + 2;
     let ports = free_ports(2 * count)?;
@@ -36,7 +33,7 @@ pub(super) async fn start(relays: usize, certs: &Certs) -> anyhow::Result<Line> 
     for index in 0..count {
         let above = index.checked_sub(1).map(|above| links[above]);
         let below = (index + 1 < count).then(|| links[index]);
-        let text = settings(index, clients[index], below, above, certs.dir());
+        let text = settings(index, clients[index], below, above, certs);
         let path = dir.path().join(format!("{index}.conf"));
         std::fs::write(&path, text)?;
         let mut command = Command::new(PROGRAM);

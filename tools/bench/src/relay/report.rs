@@ -2,8 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt::{self, Write},
-    fs, thread,
+    fmt, fs, thread,
 };
 
 use serde::Serialize;
@@ -98,11 +97,12 @@ impl Report {
             runs,
         }
     }
+}
 
-    /// Formats the report as text.
-    pub fn to_text(&self) -> String {
-        let mut text = format!("{}\n\nMedians of the rounds\n", self.machine);
-        text.push_str("side      relays payload   frames/s  us/relay  hop p50  p99 us\n");
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}\n\nMedians of the rounds", self.machine)?;
+        f.write_str("side      relays payload   frames/s  us/relay  hop p50  p99 us\n")?;
         let mut groups: BTreeMap<_, Vec<Figures>> = BTreeMap::new();
         for run in &self.runs {
             let group = groups.entry((run.relays, run.payload, run.side));
@@ -123,25 +123,23 @@ impl Report {
                 round: 0,
                 figures,
             };
-            line(&mut text, format_args!("{run}"));
+            writeln!(f, "{run}")?;
         }
-        text.push_str("\nOpus over others, medians of the rounds' ratios\n");
-        text.push_str("beside    relays payload   frames/s  a relay's core-second  hop p50\n");
+        f.write_str("\nOpus over others, medians of the rounds' ratios\n")?;
+        f.write_str("beside    relays payload   frames/s  a relay's core-second  hop p50\n")?;
         for ratio in &self.ratios {
-            line(
-                &mut text,
-                format_args!(
-                    "{:<10}{:>6}{:>8}{:>11.2}{:>23.2}{:>9.2}",
-                    ratio.beside.name(),
-                    ratio.relays,
-                    ratio.payload,
-                    ratio.frames_per_s,
-                    ratio.relay_frames_per_core_s,
-                    ratio.hop_p50,
-                ),
-            );
+            writeln!(
+                f,
+                "{:<10}{:>6}{:>8}{:>11.2}{:>23.2}{:>9.2}",
+                ratio.beside.name(),
+                ratio.relays,
+                ratio.payload,
+                ratio.frames_per_s,
+                ratio.relay_frames_per_core_s,
+                ratio.hop_p50,
+            )?;
         }
-        text
+        Ok(())
     }
 }
 
@@ -195,10 +193,6 @@ fn machine() -> String {
     )
 }
 
-fn line(text: &mut String, words: fmt::Arguments<'_>) {
-    writeln!(text, "{words}").expect("writing into a string cannot fail");
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -236,11 +230,8 @@ mod tests {
         assert!((ratio.frames_per_s - 3.0).abs() < 1e-9);
         assert!((ratio.relay_frames_per_core_s - 3.0).abs() < 1e-9);
         assert!((ratio.hop_p50 - 1.5).abs() < 1e-9);
-        assert!(
-            report
-                .to_text()
-                .contains("nats           1      64       3.00")
-        );
+        let text = report.to_string();
+        assert!(text.contains("nats           1      64       3.00"));
     }
 
     #[test]

@@ -2,25 +2,17 @@
 
 use std::{
     io::{self, Write},
-    time::Duration,
+    path::Path,
 };
 
 use anyhow::Context;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{
-    Options, Side,
-    certs::Certs,
-    drive::{self, Effort},
+    Options, Side, certs, drive,
     line::Line,
     nats, opus,
     report::{Figures, Report, Run},
-};
-
-/// The length of one measurement, long enough to even out scheduling.
-const EFFORT: Effort = Effort {
-    count: Duration::from_secs(1),
-    pings: 300,
 };
 
 /// Maximum attempts to measure another system.
@@ -46,7 +38,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
             _ = terminated.recv() => anyhow::bail!("terminated"),
         }
     })?;
-    io::stdout().write_all(report.to_text().as_bytes())?;
+    write!(io::stdout(), "{report}")?;
     if let Some(file) = file {
         serde_json::to_writer_pretty(file, &report).context("cannot write the results")?;
     }
@@ -57,16 +49,18 @@ async fn measure(options: &Options) -> anyhow::Result<Report> {
     let mut sides = vec![Side::Opus];
     for &side in &options.beside {
         if !sides.contains(&side) {
-            check(side)?;
             sides.push(side);
         }
     }
-    let certs = Certs::make()?;
+    if sides.contains(&Side::Nats) {
+        nats::check()?;
+    }
+    let certs = certs::make()?;
     let mut runs = Vec::new();
     for &relays in &options.relays {
         let mut lines = Vec::new();
         for &side in &sides {
-            let line = start(side, relays.into(), &certs).await;
+            let line = start(side, relays.into(), certs.path()).await;
             lines.push((side, line.with_context(|| side.name())?));
         }
         for round in 0..options.rounds {
@@ -76,7 +70,7 @@ async fn measure(options: &Options) -> anyhow::Result<Report> {
                 lines.rotate_left(first);
                 for (side, line) in &mut lines {
                     let figures =
-                        measure_with_retries(*side, line, payload, relays, &certs).await?;
+                        measure_with_retries(*side, line, payload, relays, certs.path()).await?;
                     let run = Run {
                         side: *side,
                         relays,
@@ -100,12 +94,12 @@ async fn measure_with_retries(
     line: &mut Line,
     payload: u32,
     relays: u16,
-    certs: &Certs,
+    certs: &Path,
 ) -> anyhow::Result<Figures> {
     let mut tries = if side == Side::Opus { 1 } else { TRIES };
     loop {
         tries -= 1;
-        let figures = drive::measure(line, payload as usize, EFFORT).await;
+        let figures = drive::measure(line, payload as usize).await;
         let figures =
             figures.with_context(|| format!("{}, {payload} B, {relays} relays", side.name()));
         match figures {
@@ -118,14 +112,7 @@ async fn measure_with_retries(
     }
 }
 
-fn check(side: Side) -> anyhow::Result<()> {
-    match side {
-        Side::Opus => Ok(()),
-        Side::Nats => nats::check(),
-    }
-}
-
-async fn start(side: Side, relays: usize, certs: &Certs) -> anyhow::Result<Line> {
+async fn start(side: Side, relays: usize, certs: &Path) -> anyhow::Result<Line> {
     let line = match side {
         Side::Opus => opus::start(relays).await,
         Side::Nats => nats::start(relays, certs).await,
