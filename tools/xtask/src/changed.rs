@@ -8,15 +8,14 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io::Write,
     path::Path,
-    process::Command,
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::Result;
 
 use crate::{
     steps::Steps,
     tidy,
-    workspace::{self, Member},
+    workspace::{self, Member, git},
 };
 
 /// Files that affect every crate. The lock file is excluded, because each new dependency touches it
@@ -33,13 +32,7 @@ pub(crate) fn fast(root: &Path, base: Option<&str>, out: &mut impl Write) -> Res
     let all = workspace::with_dependants(&members, &crates(&members, &files));
     writeln!(out, "{} changed files; crates: {}", files.len(), join(&all))?;
     let mut steps = Steps::default();
-    steps.run(
-        root,
-        out,
-        "fmt",
-        "cargo",
-        &["fmt", "--all", "--", "--check"],
-    )?;
+    steps.run(root, out, "fmt", &["fmt", "--all", "--", "--check"])?;
     writeln!(out, "== tidy")?;
     let tidy = tidy::run(root, out)?;
     steps.note("tidy", tidy);
@@ -50,7 +43,7 @@ pub(crate) fn fast(root: &Path, base: Option<&str>, out: &mut impl Write) -> Res
             &packages[..],
             &["--", "-D", "warnings"],
         ];
-        steps.run(root, out, "clippy", "cargo", &clippy.concat())?;
+        steps.run(root, out, "clippy", &clippy.concat())?;
     }
     // Use one invocation per kind, so that cargo builds in parallel.
     let (networked, quick): (Vec<&Member>, Vec<&Member>) = members
@@ -64,7 +57,7 @@ pub(crate) fn fast(root: &Path, base: Option<&str>, out: &mut impl Write) -> Res
             arguments.extend(unit_only.then_some("--bins"));
             arguments.extend((unit_only && of.iter().any(|member| member.lib)).then_some("--lib"));
             arguments.extend(of.iter().flat_map(|member| ["-p", member.name.as_str()]));
-            steps.run(root, out, name, "cargo", &arguments)?;
+            steps.run(root, out, name, &arguments)?;
         }
     }
     steps.summary(out)
@@ -83,9 +76,9 @@ fn join(names: &BTreeSet<String>) -> String {
 /// of the last commit.
 fn files(root: &Path, base: Option<&str>) -> Result<Vec<String>> {
     let since = |base: &str| -> Result<Vec<String>> {
-        let mut files = git(root, &["diff", "--name-only", base])?;
-        files.extend(git(root, &["ls-files", "--others", "--exclude-standard"])?);
-        Ok(files)
+        let changed = git(root, &["diff", "--name-only", base])?;
+        let new = git(root, &["ls-files", "--others", "--exclude-standard"])?;
+        Ok((changed + &new).lines().map(str::to_owned).collect())
     };
     match base {
         Some(base) => since(base),
@@ -94,25 +87,6 @@ fn files(root: &Path, base: Option<&str>) -> Result<Vec<String>> {
             files => Ok(files),
         },
     }
-}
-
-fn git(root: &Path, arguments: &[&str]) -> Result<Vec<String>> {
-    let output = Command::new("git")
-        .args(arguments)
-        .current_dir(root)
-        .output()
-        .context("cannot run git")?;
-    if !output.status.success() {
-        bail!(
-            "git {}: {}",
-            arguments.join(" "),
-            String::from_utf8_lossy(&output.stderr).trim()
-        );
-    }
-    Ok(String::from_utf8_lossy(&output.stdout)
-        .lines()
-        .map(str::to_owned)
-        .collect())
 }
 
 /// Returns the members that own `files`. The deepest directory wins, so `node/ipc` is not `node`.

@@ -4,54 +4,41 @@ use std::{io::Write, path::Path, process::Command};
 
 use anyhow::{Context, Result};
 
-/// The result of a step.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Done {
-    name: String,
-    ok: bool,
-}
-
-/// Steps run so far.
+/// The steps run so far, each with its name and whether it passed.
 #[derive(Debug, Default)]
-pub(crate) struct Steps {
-    done: Vec<Done>,
-}
+pub(crate) struct Steps(Vec<(String, bool)>);
 
 impl Steps {
-    /// Runs `program` with `arguments` in `root` and records the result.
+    /// Runs cargo with `arguments` in `root` and records the result.
     pub(crate) fn run(
         &mut self,
         root: &Path,
         out: &mut impl Write,
         name: &str,
-        program: &str,
         arguments: &[&str],
     ) -> Result<()> {
-        writeln!(out, "== {name}: {program} {}", arguments.join(" "))?;
+        writeln!(out, "== {name}: cargo {}", arguments.join(" "))?;
         out.flush()?;
-        let status = Command::new(program)
+        let status = Command::new("cargo")
             .args(arguments)
             .current_dir(root)
             .status()
-            .with_context(|| format!("cannot start {program}"))?;
+            .context("cannot start cargo")?;
         self.note(name, status.success());
         Ok(())
     }
 
     pub(crate) fn note(&mut self, name: &str, ok: bool) {
-        self.done.push(Done {
-            name: name.to_owned(),
-            ok,
-        });
+        self.0.push((name.to_owned(), ok));
     }
 
     /// Prints the table. Returns whether every step passed.
     pub(crate) fn summary(&self, out: &mut impl Write) -> Result<bool> {
         writeln!(out, "== summary")?;
-        for Done { name, ok } in &self.done {
+        for (name, ok) in &self.0 {
             writeln!(out, "{}  {name}", if *ok { "ok    " } else { "FAILED" })?;
         }
-        Ok(self.done.iter().all(|done| done.ok))
+        Ok(self.0.iter().all(|(_, ok)| *ok))
     }
 }
 
@@ -64,13 +51,10 @@ mod tests {
         let mut steps = Steps::default();
         let mut out = Vec::new();
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let cargo = env!("CARGO");
         steps
-            .run(root, &mut out, "bad", cargo, &["no-such-command"])
+            .run(root, &mut out, "bad", &["no-such-command"])
             .unwrap();
-        steps
-            .run(root, &mut out, "good", cargo, &["--version"])
-            .unwrap();
+        steps.run(root, &mut out, "good", &["--version"]).unwrap();
         assert!(!steps.summary(&mut out).unwrap());
         let text = String::from_utf8(out).unwrap();
         assert!(

@@ -3,9 +3,10 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
+    process::Command,
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 
 /// A workspace member and its dependencies.
@@ -32,6 +33,16 @@ pub(crate) fn root() -> Result<PathBuf> {
         .nth(2)
         .context("xtask lies in tools/xtask")?;
     Ok(root.to_path_buf())
+}
+
+/// The output of a git command that must succeed.
+pub(crate) fn git(root: &Path, arguments: &[&str]) -> Result<String> {
+    let mut git = Command::new("git");
+    let output = git.args(arguments).current_dir(root).output();
+    let output = output.context("cannot run git")?;
+    let (line, errors) = (arguments.join(" "), String::from_utf8_lossy(&output.stderr));
+    ensure!(output.status.success(), "git {line}: {}", errors.trim());
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// The members by name, with the dependencies of this host's platform.

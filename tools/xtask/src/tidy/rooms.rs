@@ -196,33 +196,21 @@ fn check_member(member: &Member) -> Vec<Finding> {
     if room.dir != member.dir {
         found(&UNKNOWN, format!("{} belongs in {}", member.name, room.dir));
     }
-    for on in &member.normal {
-        if is_ours(on) && !room.may_use(on) {
-            found(&DIRECTION, format!("{} depends on {on}", member.name));
-        }
-        if room.is_pure() && !is_ours(on) && !PURE_EXTERNAL.contains(&on.as_str()) {
-            found(&PURE, format!("{} depends on {on}", member.name));
-        }
-    }
-    for on in &member.dev {
+    let name = &member.name;
+    let normal = member.normal.iter().map(|on| (on.as_str(), false));
+    for (on, in_tests) in normal.chain(member.dev.iter().map(|on| (on.as_str(), true))) {
+        let what = if in_tests {
+            format!("the tests of {name} depend on {on}")
+        } else {
+            format!("{name} depends on {on}")
+        };
+        let is_pure =
+            PURE_EXTERNAL.contains(&on) || (in_tests && PURE_EXTERNAL_IN_TESTS.contains(&on));
         // A crate may depend on itself to enable its own features.
         if is_ours(on) && on != room.name && !room.may_use(on) {
-            found(
-                &DIRECTION,
-                format!("the tests of {} depend on {on}", member.name),
-            );
-        }
-        let external = || {
-            PURE_EXTERNAL
-                .iter()
-                .chain(&PURE_EXTERNAL_IN_TESTS)
-                .any(|may| may == on)
-        };
-        if room.is_pure() && !is_ours(on) && !external() {
-            found(
-                &PURE,
-                format!("the tests of {} depend on {on}", member.name),
-            );
+            found(&DIRECTION, what);
+        } else if room.is_pure() && !is_ours(on) && !is_pure {
+            found(&PURE, what);
         }
     }
     if room.is_pure() {
@@ -232,12 +220,12 @@ fn check_member(member: &Member) -> Vec<Finding> {
         {
             found(
                 &PURE,
-                format!("{} reaches {runtime} through its dependencies", member.name),
+                format!("{name} reaches {runtime} through its dependencies"),
             );
         }
     }
-    if room.kind != Kind::Network && member.reached.iter().any(|name| name.starts_with("libp2p")) {
-        found(&LIBP2P, format!("{} reaches libp2p", member.name));
+    if room.kind != Kind::Network && member.reached.iter().any(|it| it.starts_with("libp2p")) {
+        found(&LIBP2P, format!("{name} reaches libp2p"));
     }
     findings
 }

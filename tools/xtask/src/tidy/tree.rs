@@ -1,13 +1,11 @@
 //! The files that the rules check: all tracked and untracked files that git does not ignore.
 
-use std::{
-    collections::BTreeMap,
-    fs, io,
-    path::Path,
-    process::{Command, Stdio},
-};
+use std::{collections::BTreeMap, fs, io, path::Path};
 
 use anyhow::{Context, Result};
+use walkdir::{DirEntry, WalkDir};
+
+use crate::workspace;
 
 /// Output directories that are skipped when git is unavailable.
 const LEFT_OUT: [&str; 4] = [".git", "target", "out", "run"];
@@ -106,58 +104,35 @@ pub(super) fn extension_of(path: &str) -> Option<&str> {
 }
 
 fn tracked(root: &Path) -> Option<Vec<String>> {
-    let output = Command::new("git")
-        .args([
-            "ls-files",
-            "-z",
-            "--cached",
-            "--others",
-            "--exclude-standard",
-        ])
-        .current_dir(root)
-        .stderr(Stdio::null())
-        .output()
-        .ok()?;
-    if !output.status.success() {
-        return None;
-    }
-    let names = String::from_utf8(output.stdout).ok()?;
-    Some(
-        names
-            .split('\0')
-            .filter(|name| !name.is_empty())
-            .map(str::to_owned)
-            .collect(),
-    )
+    let arguments = [
+        "ls-files",
+        "-z",
+        "--cached",
+        "--others",
+        "--exclude-standard",
+    ];
+    let names = workspace::git(root, &arguments).ok()?;
+    Some(names.split_terminator('\0').map(str::to_owned).collect())
 }
 
 fn walked(root: &Path) -> Result<Vec<String>> {
+    let is_output = |entry: &DirEntry| {
+        entry.file_type().is_dir() && LEFT_OUT.iter().any(|name| entry.file_name() == *name)
+    };
+    let entries = WalkDir::new(root).min_depth(1).into_iter();
     let mut paths = Vec::new();
-    let mut open = vec![String::new()];
-    while let Some(dir) = open.pop() {
-        for entry in fs::read_dir(root.join(&dir))? {
-            let entry = entry?;
-            let name = entry.file_name().to_string_lossy().into_owned();
-            let path = if dir.is_empty() {
-                name.clone()
-            } else {
-                format!("{dir}/{name}")
-            };
-            if !entry.file_type()?.is_dir() {
-                paths.push(path);
-            } else if !LEFT_OUT.contains(&name.as_str()) {
-                open.push(path);
-            }
+    for entry in entries.filter_entry(|entry| !is_output(entry)) {
+        let entry = entry?;
+        if !entry.file_type().is_dir() {
+            paths.push(entry.path().strip_prefix(root)?.display().to_string());
         }
     }
-    paths.sort();
     Ok(paths)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workspace;
 
     #[test]
     fn without_git_the_same_sources_are_found_by_walking() {
