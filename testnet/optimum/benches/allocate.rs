@@ -5,7 +5,7 @@ use opus_optimum::allocate::Market;
 use rand::SeedableRng;
 use rand_xoshiro::Xoshiro256PlusPlus as Rng;
 
-#[path = "../tests/market/instance.rs"]
+#[path = "../tests/optimum/instance.rs"]
 mod instance;
 
 use instance::{Size, change, instance};

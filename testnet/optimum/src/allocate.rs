@@ -330,6 +330,3 @@ impl Holding {
         self.slots < self.baseline
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -16,7 +16,8 @@ use rand_xoshiro::Xoshiro256PlusPlus as Rng;
 /// application.
 pub(crate) type Size = (usize, usize, f64);
 
-fn app(rng: &mut Rng, name: usize) -> App {
+/// An application with a random utility curve.
+pub(crate) fn app(rng: &mut Rng, name: usize, delay_cost: fn(&mut Rng) -> f64) -> App {
     let shape = match rng.random_range(0..5) {
         0 => Shape::Log(rng.random_range(0.5..20.0)),
         1 => Shape::Power(rng.random_range(0.2..1.0)),
@@ -36,7 +37,7 @@ fn app(rng: &mut Rng, name: usize) -> App {
             service: Service::Linear,
         },
         terms: Terms::default(),
-        delay_cost: rng.random_range(0.000_5..0.01),
+        delay_cost: delay_cost(rng),
         move_cost: 0.0,
     }
 }
@@ -45,7 +46,8 @@ fn app(rng: &mut Rng, name: usize) -> App {
 /// varies by a factor of three between regions.
 pub(crate) fn instance((cells, apps, share): Size) -> Instance {
     let rng = &mut Rng::seed_from_u64(1);
-    let apps: Vec<App> = (0..apps).map(|name| app(rng, name)).collect();
+    let delay_cost = |rng: &mut Rng| -> f64 { rng.random_range(0.000_5..0.01) };
+    let apps: Vec<App> = (0..apps).map(|name| app(rng, name, delay_cost)).collect();
     let places: Vec<(f64, f64)> = (0..cells)
         .map(|_| (rng.random_range(0.0..200.0), rng.random_range(0.0..100.0)))
         .collect();

@@ -12,6 +12,10 @@ use clarabel::{
 };
 use opus_model::money::{micro, value};
 use opus_optimum::allocate::Market;
+use rand::SeedableRng;
+use rand_xoshiro::Xoshiro256PlusPlus as Rng;
+
+use crate::instance::{change, instance};
 
 /// A sparse constraint matrix, its right-hand side, and the costs to minimise.
 #[derive(Default)]
@@ -49,7 +53,7 @@ impl Program {
 
 /// The maximum utility of a market without floors, by an interior point method with a relative
 /// error near 1e-8.
-pub(crate) fn optimum(market: &Market) -> f64 {
+fn optimum(market: &Market) -> f64 {
     let instance = market.instance();
     let cells = instance.cells.len();
     let pairs: Vec<(usize, usize)> = (0..instance.regions.len())
@@ -112,4 +116,21 @@ fn solve(program: Program, equal: usize) -> f64 {
     let mut solver = solver.expect("the program is well formed");
     solver.solve();
     -solver.solution.obj_val
+}
+
+#[test]
+fn utility_matches_linear_program_after_each_change() {
+    for size in [(3, 4, 1.0), (12, 5, 1.0), (30, 8, 0.5)] {
+        let mut market = Market::new(instance(size)).expect("the instance is valid");
+        let mut rng = Rng::seed_from_u64(1);
+        for step in 0..3 {
+            market.solve();
+            let (ours, best) = (value(market.utility()), optimum(&market));
+            assert!(
+                (ours / best - 1.0).abs() < 1e-6,
+                "{size:?}, {step}: {ours}, {best}"
+            );
+            change(&mut market, &mut rng);
+        }
+    }
 }

@@ -2,45 +2,22 @@
 
 use opus_model::{
     money::{Micro, micro},
-    service::Service,
-    terms::{Table, Terms, Worth},
-    utility::{Curve, Shape},
+    terms::Table,
+};
+use opus_optimum::{
+    allocate::{AllotmentRow, Market},
+    instance::{App, Cell, Instance, Region},
 };
 use rand::{RngExt, SeedableRng};
 use rand_xoshiro::Xoshiro256PlusPlus as Rng;
 
-use super::{AllotmentRow, Market};
-use crate::instance::{App, Cell, Instance, Region};
-
-fn app(rng: &mut Rng, name: usize) -> App {
-    let shape = match rng.random_range(0..5) {
-        0 => Shape::Log(rng.random_range(0.5..20.0)),
-        1 => Shape::Power(rng.random_range(0.2..1.0)),
-        2 => Shape::SatExp(rng.random_range(0.5..5.0)),
-        3 => Shape::AlphaFair(rng.random_range(0.5..3.0), 0.1),
-        _ => Shape::Linear,
-    };
-    let curve = Curve {
-        shape,
-        scale: rng.random_range(0.5..3.0),
-        cap: 1.0,
-    };
-    App {
-        name: name.to_string(),
-        worth: Worth {
-            curve,
-            service: Service::Linear,
-        },
-        terms: Terms::default(),
-        delay_cost: f64::from(rng.random_range(0..3_u8)) * 0.01,
-        move_cost: 0.0,
-    }
-}
+use crate::instance::app;
 
 /// A random instance with one region per cell. Some cells are down, and some are unreachable from
 /// some regions.
 fn instance(rng: &mut Rng, apps: usize, cells: usize, slots: u64) -> Instance {
-    let apps: Vec<App> = (0..apps).map(|name| app(rng, name)).collect();
+    let delay_cost = |rng: &mut Rng| f64::from(rng.random_range(0..3_u8)) * 0.01;
+    let apps: Vec<App> = (0..apps).map(|name| app(rng, name, delay_cost)).collect();
     let mut region = |home: usize| {
         let demand = apps.iter().map(|_| f64::from(rng.random_range(0..4_u8)));
         Region {

@@ -1,4 +1,0 @@
-//! Helpers shared by the allocation tests and benchmarks.
-
-pub(crate) mod instance;
-pub(crate) mod program;
