@@ -339,10 +339,15 @@ impl Bed {
 
     /// Fails if a node has banned a peer.
     pub(crate) fn ensure_no_ban(&self) -> anyhow::Result<()> {
-        let has_banned = |host: &&String| log_of(host).contains("PEER_ABUSE");
-        let banned: Vec<_> = self.nodes.keys().filter(has_banned).collect();
+        let banned = self.logged("PEER_ABUSE");
         ensure!(banned.is_empty(), "{banned:?} banned a peer");
         Ok(())
+    }
+
+    /// Hosts whose log contains `text`.
+    pub fn logged(&self, text: &str) -> Vec<&str> {
+        let hosts = self.nodes.keys().map(String::as_str);
+        hosts.filter(|host| log_of(host).contains(text)).collect()
     }
 }
 
