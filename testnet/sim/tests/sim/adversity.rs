@@ -1,10 +1,10 @@
 //! Runs the dicast fault scenarios at small sizes. Each test checks that the fault occurs, is
-//! measured and is survived.
+//! measured and is survived. All messages pass the codec.
 
 use opus_core::testing::test_seed;
-use opus_sim::{CiOverrides, DicastOutcome, DicastScenario, ScenarioKind};
+use opus_sim::{CiOverrides, DicastOutcome, DicastScenario, RunOptions, ScenarioKind};
 
-use crate::files::{outcome, small};
+use crate::files::small;
 
 fn scenario(name: &str) -> DicastScenario {
     let file = small::<DicastScenario>(name);
@@ -16,7 +16,11 @@ fn scenario(name: &str) -> DicastScenario {
 }
 
 fn run(scenario: &DicastScenario) -> DicastOutcome {
-    let outcome = outcome(scenario, test_seed(1));
+    let options = RunOptions {
+        encode: true,
+        ..RunOptions::default()
+    };
+    let outcome = scenario.run(test_seed(1), options).unwrap();
     let summary = || DicastOutcome {
         history: Vec::new(),
         ..outcome.clone()
