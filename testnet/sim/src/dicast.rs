@@ -82,7 +82,7 @@ fn run(
         count_probes: false,
         idle: Duration::from_secs(10),
         // Forged messages must pass the codec, as they would on a real network.
-        encode: scenario.liars > 0.0 || scenario.lying_agents.is_some(),
+        encode: run_options.encode || scenario.liars > 0.0 || scenario.lying_agents.is_some(),
         ..DriverOptions::default()
     };
     let mut driver = Driver::new(network, options);
