@@ -177,7 +177,8 @@ impl OriginServer {
                         .call_once(|| tracing::warn!("{STILL_NEEDED}"));
                 }
                 let relay = self.relay_of(request, ip).or_else(|| route_of(request));
-                let granted = match self.demand(&snapshot, track, file, relay, request) {
+                let demand = self.demand(&snapshot, track, file, relay, request);
+                let granted = match demand.clone() {
                     Some(demand) => self.ration().segment(now, demand),
                     None => self
                         .ration()
@@ -185,6 +186,7 @@ impl OriginServer {
                         .then_some(())
                         .ok_or(Referral(None)),
                 };
+                tracing::debug!(name, file, ?demand, ?granted, "a relay requested a segment");
                 granted.map_or_else(refer, |()| {
                     reply::immutable(object.content_type, object.data)
                 })

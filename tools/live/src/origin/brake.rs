@@ -14,6 +14,10 @@ const LATE: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(20);
 /// Length of a run of such requests that applies the brake. A pause of half this time ends a run.
 const RUN_MIN: Duration = Duration::from_secs(28);
 
+/// A run also ends unless one in this many segments is late. A full line delays most segments, and
+/// a weak relay only a few.
+const LATE_DIVISOR: u32 = 3;
+
 /// Time for the tree to deliver or drop its queued frames.
 const DRAIN_TIME: Duration = Duration::from_secs(9);
 
@@ -22,7 +26,7 @@ const RATE_DIVISOR: u32 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Brake {
-    /// The first and the last of a run of late requests.
+    /// A run of late requests: its start, and its end unless more follow.
     late: Option<Range<Instant>>,
     /// While it is applied: since when, and when the next segment may go out.
     applied: Option<Range<Instant>>,
@@ -30,7 +34,8 @@ pub(super) struct Brake {
 
 impl Brake {
     /// Notes a request for a segment that was sent at `sent`. Returns whether it may go out.
-    pub(super) fn allows(&mut self, now: Instant, sent: Instant) -> bool {
+    /// The stream has as many bytes as the segment in `time`.
+    pub(super) fn allows(&mut self, now: Instant, sent: Instant, time: Duration) -> bool {
         let is_dropped = now - sent > DRAIN_TIME;
         self.applied
             .take_if(|it| is_dropped && sent > it.start + DRAIN_TIME || now > it.end + LATE.end);
@@ -38,12 +43,19 @@ impl Brake {
             return is_dropped && now >= applied.end;
         }
         if LATE.contains(&(now - sent)) {
-            self.late.take_if(|it| now - it.end > RUN_MIN / 2);
-            self.late.get_or_insert(now..now).end = now;
+            self.late.take_if(|it| now > it.end);
+            let run = self.late.get_or_insert(now..now);
+            run.end = (run.end + time * LATE_DIVISOR).min(now + RUN_MIN / 2);
             let lasting = self.late.take_if(|it| now - it.start > RUN_MIN);
             self.applied = lasting.map(|_| now..now + DRAIN_TIME);
         }
         self.applied.is_none()
+    }
+
+    /// Whether relays have been behind for so long that the source's line is probably full.
+    pub(super) fn suspects_line(&self, now: Instant) -> bool {
+        let is_lasting = |run: &Range<Instant>| now <= run.end && now - run.start > RUN_MIN / 2;
+        self.applied.is_some() || self.late.as_ref().is_some_and(is_lasting)
     }
 
     /// Notes that as many bytes go out as the stream has in `time`.
@@ -58,13 +70,26 @@ impl Brake {
 mod tests {
     use super::*;
 
+    const SEGMENT: Duration = Duration::from_secs(1);
+
     #[test]
     fn holds_from_lasting_lateness_until_the_tree_fails() {
         let start = Instant::now();
         let at = |s| start + Duration::from_secs(s);
         let mut brake = Brake::default();
-        let refused = (0..50).filter(|s| !brake.allows(at(s + 6), at(*s)));
+        let refused = (0..50).filter(|s| !brake.allows(at(s + 6), at(*s), SEGMENT));
         assert!(refused.eq(29..50));
-        assert!(brake.allows(at(55), at(45)) && brake.allows(at(55), at(55)));
+        assert!(brake.suspects_line(at(55)));
+        assert!(brake.allows(at(55), at(45), SEGMENT) && brake.allows(at(55), at(55), SEGMENT));
+    }
+
+    #[test]
+    fn ignores_a_few_late_segments() {
+        let start = Instant::now();
+        let mut brake = Brake::default();
+        for sent in (0..100).step_by(5).map(|number| start + SEGMENT * number) {
+            let now = sent + LATE.start;
+            assert!(brake.allows(now, sent, SEGMENT) && !brake.suspects_line(now));
+        }
     }
 }

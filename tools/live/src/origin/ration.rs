@@ -8,7 +8,7 @@ use std::{collections::VecDeque, time::Duration};
 use tokio::time::Instant;
 
 use super::brake::Brake;
-use crate::segment::Digest;
+use crate::{segment::Digest, tunnel::is_route};
 
 /// Permitted upload per byte of the stream. The rest to 2 is for the nodes' own messages.
 const COPIES: f64 = 1.95;
@@ -128,12 +128,7 @@ impl Ration {
         let grant = earlier.map(|index| &self.grants[index]);
         let cost = OVERHEAD * demand.bytes as f64;
         let needed = if demand.is_live { 1.0 } else { cost };
-        let is_retry = grant.is_some_and(|it| it.demand.relay == demand.relay);
-        let handover = if demand.can_wait && !is_retry {
-            HANDOVER_TIME_MAX
-        } else {
-            HANDOVER_TIME
-        };
+        let handover = handover_time(&demand, grant, self.brake.suspects_line(now));
         let turn = self
             .grants
             .iter()
@@ -147,8 +142,9 @@ impl Ration {
         // A refusal would lose the segment, whose copy for the tree may never have left.
         let is_free = demand.is_only_copy && grant.is_none();
         // A relay that lacks what others have says nothing about this line.
-        let is_braked =
-            demand.is_only_copy && grant.is_none() && !self.brake.allows(now, demand.sent);
+        let is_braked = demand.is_only_copy
+            && grant.is_none()
+            && !self.brake.allows(now, demand.sent, demand.stream_time);
         if is_braked
             || (self.credit < needed && !is_free)
             || grant.is_some_and(is_recent)
@@ -200,6 +196,29 @@ impl Ration {
     }
 }
 
+impl Demand {
+    /// Whether viewers cannot reach the relay, and other relays only through a tunnel.
+    fn is_hidden(&self) -> bool {
+        self.relay.as_deref().is_some_and(is_route)
+    }
+}
+
+/// The time that `demand` waits for the relay that got the `earlier` copy.
+fn handover_time(demand: &Demand, earlier: Option<&Handout>, is_line_full: bool) -> Duration {
+    let holder = earlier.map(|it| &it.demand);
+    if !demand.can_wait || holder.is_some_and(|it| it.relay == demand.relay) {
+        HANDOVER_TIME
+    } else if is_line_full || !demand.is_live || demand.is_hidden() {
+        HANDOVER_TIME_MAX
+    } else if holder.is_some_and(Demand::is_hidden) {
+        // Viewers are waiting, and that relay may be behind the very line that has failed.
+        Duration::ZERO
+    } else {
+        // A line with room for a second copy has delivered the first one by then.
+        demand.stream_time.clamp(HANDOVER_TIME, HANDOVER_TIME_MAX)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -236,6 +255,25 @@ mod tests {
                 .segment(now + 2 * HANDOVER_TIME, demand(7, true, 3))
                 .is_err()
         );
+    }
+
+    #[test]
+    fn viewers_wait_briefly_for_a_slow_relay_and_never_for_a_hidden_one() {
+        let now = Instant::now();
+        let mut ration = Ration::new(now);
+        ration.record(now, 10 * BYTES, 10 * BYTES);
+        let mut is_granted = |s, number, relay: &str| {
+            let demand = Demand {
+                stream_time: Duration::from_secs(2),
+                can_wait: true,
+                relay: Some(relay.to_owned()),
+                ..demand(number, true, 0)
+            };
+            ration.segment(now + Duration::from_secs(s), demand).is_ok()
+        };
+        assert!(is_granted(0, 7, "opus-web:40000") && is_granted(0, 7, "http://a"));
+        assert!(is_granted(0, 8, "http://a") && !is_granted(1, 8, "http://b"));
+        assert!(!is_granted(2, 8, "opus-web:40000") && is_granted(2, 8, "http://b"));
     }
 
     #[test]
