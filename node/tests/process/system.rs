@@ -7,8 +7,8 @@ use rustix::process::Signal;
 use tokio::{net::UnixDatagram, process::Command};
 
 use super::bench::{
-    Bench, Namespaces, PROGRAM, Process, TCP, ask, assert_has, chmod, code, ends, errors,
-    eventually, has_programs,
+    Bench, Namespaces, Node, PROGRAM, Process, TCP, ask, assert_has, chmod, code, ends, errors,
+    eventually, has_programs, until,
 };
 
 pub(crate) fn unmount(at: &Path) {
@@ -94,7 +94,8 @@ async fn groups_of_a_system_service_have_their_roles() {
         let line = format!("--reuid {uid} --regid {gid} --groups {groups} ./opus-node {line}");
         bench.command_of("/usr/bin/setpriv".as_ref(), &line)
     };
-    let mut run = as_user(4241, 4242, "4242", &format!("run --listen {TCP} --no-mdns"));
+    let mut run = as_user(4241, 4242, "4242", &format!("create --listen {TCP}"));
+    run.env("HOME", bench.path("state"));
     run.env("STATE_DIRECTORY", bench.path("state"));
     run.env("RUNTIME_DIRECTORY", bench.path("run"));
     let mut node = Process::spawn(&mut run, &bench.path("node"));
@@ -103,7 +104,21 @@ async fn groups_of_a_system_service_have_their_roles() {
         ask(&socket, &NodeStatus {}).await.ok()
     })
     .await;
+    let invitation = bench
+        .json("--socket run/main.sock invite --label laptop")
+        .await;
+    let secret = invitation["code"].as_str().unwrap();
+    let join = format!("join {secret} --socket n/s --data-dir n/d --listen {TCP}");
+    let guest = Node::new(bench.command(&join), bench.path("n"))
+        .started()
+        .await;
+    until("the guest is a member", async || {
+        guest.status().await.membership.as_deref() == Some("member")
+    })
+    .await;
     let cases = [
+        ("4242", "ping laptop", 1),
+        ("4243", "ping laptop", 0),
         ("4250", "status", 4),
         ("4242", "status", 0),
         ("4242", "shares", 0),
