@@ -19,9 +19,7 @@ use tokio_rustls::rustls::{
     pki_types::{CertificateDer, UnixTime, pem::PemObject},
 };
 
-use crate::{
-    Certificate, CertificateState, cache::KeyCache, is_past, provider, read_pem, validity_s,
-};
+use crate::{Certificate, CertificateState, cache::KeyCache, provider, read_pem, validity_s};
 
 /// Bounds of the time for one step, which shrinks towards expiry. rustls-acme has no timeouts.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
@@ -99,10 +97,16 @@ async fn renew(
     loop {
         let expires_s = state.borrow().expires_s;
         let left = Duration::from_secs(expires_s.saturating_sub(UnixTime::now().as_secs()));
-        let limit = (left / 8).clamp(ORDER_TIMEOUT, RENEWAL_TIMEOUT);
+        let validity = cache.latest.borrow().as_deref().and_then(validity_s);
+        let is_ordering = validity.is_none_or(|it| is_due(&it, UnixTime::now().as_secs()));
+        let patience = if is_ordering {
+            Duration::ZERO
+        } else {
+            left / 8
+        };
+        let limit = patience.clamp(ORDER_TIMEOUT, RENEWAL_TIMEOUT);
         let Ok(Some(event)) = timeout(limit, acme.next()).await else {
-            let has_expired = is_past(state.borrow().expires_s);
-            return has_expired.then(|| "the ACME server does not answer".to_owned());
+            return is_ordering.then(|| "the ACME server does not answer".to_owned());
         };
         match event {
             // A new certificate reaches the cache, and shows its dates, only in the next step.
@@ -149,9 +153,10 @@ fn back_off(error: &EventError<io::Error, io::Error>, pause: &mut Duration) -> S
     };
     // rustls-acme exposes the problem's type (RFC 8555, 6.7) only as text, and no `Retry-After`.
     let cause = format!("a request to the ACME server failed: {error}");
+    let is_busy = cause.contains("http status: 429") || cause.contains("http status: 503");
     *pause = if cause.contains("acme:error:rateLimited") {
         PAUSE_MAX
-    } else if cause.contains("acme:error:") && !cause.contains("badNonce") {
+    } else if is_busy || cause.contains("acme:error:") && !cause.contains("badNonce") {
         after_validation
     } else {
         (*pause * 2).clamp(Duration::from_secs(1), PAUSE_MAX)
@@ -203,6 +208,7 @@ mod tests {
             (invalid, [15, 60, 240, 900]),
             (refused("acme:error:malformed"), [15, 60, 240, 900]),
             (refused("acme:error:rateLimited"), [900; 4]),
+            (refused("http status: 429"), [15, 60, 240, 900]),
             (refused("acme:error:badNonce"), [1, 2, 4, 8]),
         ] {
             let (error, mut pause) = (EventError::Order(error), Duration::ZERO);

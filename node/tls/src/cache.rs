@@ -95,11 +95,11 @@ impl AccountCache for KeyCache {
     }
 }
 
-/// rustls-acme would deploy a certificate with another key, and every handshake would fail.
+/// rustls-acme would deploy a certificate with another key or half a chain, which clients refuse.
 fn matching_pair(pem: &[u8]) -> Option<CertifiedKey> {
     let key = any_ecdsa_type(&PrivateKeyDer::from_pem_slice(pem).ok()?).ok()?;
-    let leaf = CertificateDer::from_pem_slice(pem).ok()?;
-    Some(CertifiedKey::new(vec![leaf], key)).filter(|it| it.keys_match().is_ok())
+    let chain = CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>();
+    Some(CertifiedKey::new(chain.ok()?, key)).filter(|it| it.keys_match().is_ok())
 }
 
 #[cfg(test)]

@@ -36,7 +36,8 @@ fn relay_obtains_a_certificate_and_lists_only_https_relays() {
         let root = Certificate::from_pem(&fs::read(network.path("root.pem")).unwrap()).unwrap();
         let line = format!(
             "relay {} --up 1Gbit/s --acme {HOST} --acme-contact team@example.org \
-             --acme-directory https://127.0.0.1:14000/dir --acme-root server.pem",
+             --acme-directory https://127.0.0.1:14000/dir --acme-root server.pem \
+             --acme-cache acme",
             source.app
         );
         let mut secure = two.live(&line);
@@ -65,6 +66,25 @@ fn relay_obtains_a_certificate_and_lists_only_https_relays() {
         let secured = segment.replace(&plain.url, &url);
         let bytes = eventually("a segment over HTTPS", async || load(&secured).await).await;
         assert_eq!(Some(bytes), get(&segment).await);
+
+        // Clients would refuse a chain without its last certificate.
+        secure.kill().await;
+        let files = fs::read_dir(network.path("acme")).unwrap().flatten();
+        let mut paths = files.map(|it| it.path());
+        let cached = paths
+            .find(|it| it.to_string_lossy().contains("cached_cert"))
+            .unwrap();
+        let chain = fs::read(&cached).unwrap();
+        fs::write(&cached, &chain[..chain.len() - 100]).unwrap();
+        secure = two.live(&line);
+        eventually("a whole chain", async || load(&secured).await).await;
+        until("it is stored", async || {
+            fs::read_to_string(&cached)
+                .unwrap()
+                .trim_end()
+                .ends_with("END CERTIFICATE-----")
+        })
+        .await;
 
         // After a restart, the certificate comes from the cache.
         drop(pebble);
