@@ -26,7 +26,10 @@ pub(crate) fn missing_features() -> Option<(String, String)> {
     let missing = NEEDED
         .iter()
         .filter(|(file, _)| Path::new(file).symlink_metadata().is_err());
-    let effects: Vec<_> = missing.map(|(_, effect)| *effect).collect();
+    let mut effects: Vec<_> = missing.map(|(_, effect)| *effect).collect();
+    if cfg!(not(target_os = "linux")) {
+        effects.push("gateways can exceed limits.up in bursts");
+    }
     let fix = if cfg!(target_os = "linux") {
         "mount /proc where the node runs"
     } else {

@@ -62,6 +62,14 @@ pub fn complain(text: &str) {
     drop(writeln!(io::stderr(), "{}", message(text)));
 }
 
+/// Exits with a usage `error` if an argument [`steers`], because clap would quote it as it is.
+pub fn refuse_steering_arguments(error: &impl fmt::Display) {
+    if std::env::args_os().any(|it| it.to_string_lossy().contains(steers)) {
+        complain(&error.to_string());
+        std::process::exit(2);
+    }
+}
+
 /// Writes one field of a log line, for `debug_fn` of tracing-subscriber.
 pub fn log_field(to: &mut dyn fmt::Write, name: &str, value: &dyn fmt::Debug) -> fmt::Result {
     let value = line(&format!("{value:?}"));

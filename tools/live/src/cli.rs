@@ -69,7 +69,9 @@ enum Command {
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let cli = Cli::try_parse()
+        .inspect_err(opus_text::terminal::refuse_steering_arguments)
+        .unwrap_or_else(|error| error.exit());
     start_log();
     match run(cli) {
         Ok(()) => ExitCode::SUCCESS,

@@ -61,7 +61,7 @@ pub(crate) struct Args {
     #[arg(long)]
     url: Option<String>,
     /// Permit from `opus-live admit`, for an event with --closed; repeat it for each such event
-    #[arg(long)]
+    #[arg(long, allow_hyphen_values = true)]
     permit: Vec<OsString>,
     /// Maximum connections from one /24 or /48; with --url, local addresses are exempt [default:
     /// 512, and none for localhost]
@@ -234,6 +234,7 @@ fn parse_up(text: &str) -> Result<u64, String> {
 }
 
 fn parse_url(url: &str, names: &[&str]) -> Result<String, Failure> {
+    let url = &opus_apps::pasted::bare(url);
     let last = url.trim_end_matches('/').rsplit('/').next();
     let name = last.filter(|it| names.contains(it)).unwrap_or(names[0]);
     let base = base_of(url, name).and_then(|base| match Reach::of_url(&base) {

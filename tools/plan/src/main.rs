@@ -50,7 +50,10 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    match Args::parse().command {
+    let args = Args::try_parse()
+        .inspect_err(opus_text::terminal::refuse_steering_arguments)
+        .unwrap_or_else(|error| error.exit());
+    match args.command {
         Command::Overlay(args) => run("opus-plan overlay", &args, overlay::answer, overlay::write),
         Command::Knob(args) => run("opus-plan knob", &args, knob::answer, knob::write),
         Command::Reliability(args) => run(

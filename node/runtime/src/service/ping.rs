@@ -92,16 +92,17 @@ async fn find(ctx: &ServiceCtx, role: Role, text: &str) -> Result<NodeId, Fault>
     if let Ok(PeerName(node)) = PeerName::from_input(text) {
         return Ok(node);
     }
+    let bare = opus_apps::pasted::bare(text);
     let labelled = labels(&ctx.handle, role)
         .into_iter()
-        .filter(|(_, label)| label.trim() == text);
+        .filter(|(_, label)| label.trim() == text || label.trim() == bare);
     let mut found: BTreeSet<NodeId> = labelled.map(|(node, _)| node).collect();
     // A machine that has joined again may have the label of its expelled identity.
     if found.iter().any(|&it| !is_expelled(&ctx.handle, it)) {
         found.retain(|&it| !is_expelled(&ctx.handle, it));
     }
-    let letters = text.strip_prefix(ID_PREFIX).unwrap_or(text);
-    if found.is_empty() && text.len() >= LETTERS_MIN {
+    let letters = bare.strip_prefix(ID_PREFIX).unwrap_or(&bare);
+    if found.is_empty() && bare.len() >= LETTERS_MIN {
         found.extend(ctx.handle.ask(|core| core.known_nodes()).await?);
         found.extend(ctx.surveys.nodes());
         let start = format!("{ID_PREFIX}{letters}");

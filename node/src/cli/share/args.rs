@@ -109,7 +109,8 @@ fn parse_capacity(text: &str) -> Result<u64, &'static str> {
 }
 
 fn parse_url(text: &str) -> Result<String, &'static str> {
-    check_url(text).map(|()| text.to_owned())
+    let url = opus_apps::pasted::bare(text);
+    check_url(&url).map(|()| url)
 }
 
 fn check_ports(ports: &[PortMap]) -> Result<(), Failure> {

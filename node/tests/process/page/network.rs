@@ -195,7 +195,7 @@ async fn ping_measures_anew_and_explains_failures() {
     let [a, mut b] = bench.nodes(["a", "b"], "").await;
     let id = b.id().await;
     let ping = |peer: &str| format!("--socket a/s ping {peer}");
-    for name in [&id[..], &id[..14], &id[8..14]] {
+    for name in [&id[..], &id[..14], &format!("`{}`.", &id[8..14])] {
         assert_has(
             &bench.text(&ping(name)).await,
             &format!("{id}\npath   direct, over tcp\n"),
