@@ -22,7 +22,7 @@ const JUMP_MS = 10_000;
 /** Growth of a relay's lag after which others are asked, and the time between two searches. */
 const LAG_S = 1.5;
 const SEARCH_MS = 10_000;
-/** A longer lag exceeds the source's window, so the clock of the source or the relay is wrong. */
+/** A longer lag from the start exceeds the source's window, so a clock is wrong. */
 const LAG_S_MAX = 330;
 /** Time without input after which the menus leave the picture, if they cover it. */
 const IDLE_MS = 4_000;
@@ -202,7 +202,8 @@ function measureLag({ endSN, fragments }) {
   playback.newest = endSN;
   playback.grownAt = performance.now();
   const lagS = (playback.grownAt + clockMs - fragments.at(-1)?.endProgramDateTime) / 1000;
-  playback.lagS = lagS > 0 && lagS < LAG_S_MAX ? lagS : 0;
+  const hasGrown = playback.lagS > LAG_S_MAX / 2;
+  playback.lagS = lagS > 0 && (lagS < LAG_S_MAX || hasGrown) ? lagS : 0;
 }
 
 /** The position that a live viewer should have, or NaN. It stops while the playlist does. */

@@ -176,7 +176,8 @@ impl OriginServer {
                     self.end_warning
                         .call_once(|| tracing::warn!("{STILL_NEEDED}"));
                 }
-                let relay = self.relay_of(request, ip).or_else(|| route_of(request));
+                let relay = self.relay_of(request, ip);
+                let relay = relay.or_else(|| route_of(request).map(|it| self.best_way(it)));
                 let demand = self.demand(&snapshot, track, file, relay, request);
                 let granted = match demand.clone() {
                     Some(demand) => self.ration().segment(now, demand),
@@ -219,6 +220,17 @@ impl OriginServer {
         (is_known || is_own).then_some(url)
     }
 
+    /// The tested URL of the relay with this route, such as one behind a proxy, or else the route.
+    fn best_way(&self, route: String) -> String {
+        let peers = self.peers.borrow();
+        let mut tested = peers
+            .relays
+            .iter()
+            .filter(|it| it.is_up && it.is_url_tested);
+        let peer = tested.find(|it| tunnel::to_relay(&it.status.node) == route);
+        peer.map_or(route, |it| it.base.clone())
+    }
+
     /// Returns `None` for an initialization segment.
     fn demand(
         &self,
@@ -236,10 +248,8 @@ impl OriginServer {
             .relays
             .iter()
             .filter(|it| Some(&it.url) != relay.as_ref());
-        let is_only_copy = !others.any(|it| {
-            let is_whole = it.status.is_serving() && it.status.segments.missing == 0;
-            it.is_up && is_whole && it.status.stream.newest >= Some(number)
-        });
+        let is_only_copy = !others.any(|it| it.is_up && it.status.has_listed(number));
+        let duration = Duration::from_millis(held.info.duration_ms.into());
         Some(Demand {
             // Segments with the same content, such as silence, are still fetched one by one.
             digest: Digest::of(format!("{track}/{file}").as_bytes()),
@@ -250,7 +260,8 @@ impl OriginServer {
             stream_time: Duration::from_millis(
                 u64::from(held.info.length) * 8_000 / snapshot.bits_per_s().max(1),
             )
-            .min(Duration::from_millis(held.info.duration_ms.into())),
+            .min(duration),
+            duration,
             can_wait: request
                 .headers()
                 .get(WAIT_HEADER)

@@ -194,7 +194,9 @@ impl Window {
         let used: BTreeSet<_> = self.infos().filter_map(|info| info.init).collect();
         self.inits.retain(|init, _| used.contains(init));
         for track in &mut self.tracks {
-            self.counts.segments.missing += std::mem::take(&mut track.gaps);
+            let counts = &mut self.counts.segments;
+            counts.missing += std::mem::take(&mut track.gaps);
+            counts.newest_gap = counts.newest_gap.max(track.newest_gap);
         }
         self.counts.bytes = self.bytes();
         let ended = self.has_ended();

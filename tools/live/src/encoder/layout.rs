@@ -38,7 +38,8 @@ impl Lineup {
                 kind: TrackKind::Variant,
                 attributes: String::new(),
             };
-            lineup.tracks.push((spec, Feed::at(from.clone())));
+            // Each redirect may open a session, so the track shares that of this read.
+            lineup.tracks.push((spec, Feed::at(base.clone())));
             return Ok(lineup);
         };
         let uris: Vec<_> = references

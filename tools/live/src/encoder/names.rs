@@ -17,7 +17,8 @@ pub(super) fn track_names(paths: &[&str]) -> Vec<String> {
     let stems: Vec<String> = paths.iter().map(|path| component(path, 0)).collect();
     let mut names: Vec<String> = Vec::new();
     for (path, stem) in paths.iter().zip(&stems) {
-        let is_shared = stems.iter().filter(|&other| other == stem).count() > 1;
+        let mut others = paths.iter().zip(&stems).filter(|other| other.0 != path);
+        let is_shared = others.any(|other| other.1 == stem);
         let directory = component(path, 1);
         let is_vague = is_shared || GENERIC.contains(&stem.as_str());
         let base = if is_vague && !directory.is_empty() {
@@ -67,6 +68,7 @@ mod tests {
             (["hi.m3u8?t=a/b", "http://e/x/lo.m3u8"], ["hi", "lo"]),
             (["hi/index.m3u8", "lo/playlist.m3u8"], ["hi", "lo"]),
             (["hi/v.m3u8", "lo/v.m3u8"], ["hi", "lo"]),
+            (["live/hi.m3u8", "live/hi.m3u8"], ["hi", "hi-2"]),
             (["v.m3u8?q=1", "v.m3u8?q=2"], ["v", "v-2"]),
             (["index.m3u8", "../window.m3u8"], ["main", "main-2"]),
             (["Saal 1.ä.m3u8", "saal-1.m3u8"], ["Saal-1", "saal-1-2"]),

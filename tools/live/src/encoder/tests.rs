@@ -102,7 +102,7 @@ impl Studio {
 
 /// Serves files behind a password, and ignores ranges. `/moved` redirects to `/hls/all.m3u8`, and
 /// sets the cookie for that directory. `/open` is for requests with neither.
-/// `/login` opens a session, and voids the previous one.
+/// `/login` opens a session, and voids the previous one. `/enter` does so with a redirect.
 async fn serve(listener: TcpListener, root: PathBuf) {
     const MOVED: &str = "302 Found\r\nLocation: /hls/all.m3u8?t=%37\r\nSet-Cookie: c=1";
     let mut session = 0;
@@ -115,9 +115,14 @@ async fn serve(listener: TcpListener, root: PathBuf) {
             (password, cookie) => password && (cookie || !path.starts_with("/hls")),
         };
         let path = path.replace(&format!("/secret{session}/"), "/");
+        let entry = format!("302 Found\r\nLocation: /secret{}/index.m3u8", session + 1);
         let (status, body) = match fs::read(root.join(path.trim_start_matches('/'))) {
             _ if !is_allowed => ("401 Unauthorized", Vec::new()),
             _ if path == "/moved" => (MOVED, Vec::new()),
+            _ if path == "/enter" => {
+                session += 1;
+                (entry.as_str(), Vec::new())
+            }
             _ if path == "/login" => {
                 session += 1;
                 let text = format!("#EXTM3U\n#EXT-X-STREAM-INF:\nsecret{session}/index.m3u8\n");
@@ -255,6 +260,17 @@ async fn session_names_no_track_and_lasts_until_it_fails() {
     studio.write("index.m3u8", format!("{head}{segments}"));
     assert_eq!(studio.text().await, "track-1 0/0 session 2");
     assert_eq!(studio.text().await, "track-1 0/1 session 3");
+}
+
+#[tokio::test]
+async fn redirected_media_playlist_keeps_one_session() {
+    let mut studio = Studio::with_server("enter").await;
+    let head = "#EXTM3U\n#EXT-X-TARGETDURATION:600\n";
+    studio.write("index.m3u8", head);
+    studio.progress(false).await;
+    studio.write("9.ts", "");
+    studio.write("index.m3u8", format!("{head}#EXTINF:99,\n9.ts\n"));
+    assert_eq!(studio.text().await, "enter 0/0 session 1");
 }
 
 #[tokio::test]

@@ -24,7 +24,7 @@ const DRAIN_TIME: Duration = Duration::from_secs(9);
 /// The backlog gets this part of the stream's rate.
 const RATE_DIVISOR: u32 = 4;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Brake {
     /// A run of late requests: its start, and its end unless more follow.
     late: Option<Range<Instant>>,
@@ -33,12 +33,17 @@ pub(super) struct Brake {
 }
 
 impl Brake {
+    /// Releases the brake if no segment has gone out for a while. Call it before the other methods.
+    pub(super) fn expire(&mut self, now: Instant) {
+        self.applied.take_if(|it| now > it.end + LATE.end);
+    }
+
     /// Notes a request for a segment that was sent at `sent`. Returns whether it may go out.
     /// The stream has as many bytes as the segment in `time`.
     pub(super) fn allows(&mut self, now: Instant, sent: Instant, time: Duration) -> bool {
         let is_dropped = now - sent > DRAIN_TIME;
         self.applied
-            .take_if(|it| is_dropped && sent > it.start + DRAIN_TIME || now > it.end + LATE.end);
+            .take_if(|it| is_dropped && sent > it.start + DRAIN_TIME);
         if let Some(applied) = &self.applied {
             return is_dropped && now >= applied.end;
         }
@@ -79,7 +84,9 @@ mod tests {
         let mut brake = Brake::default();
         let refused = (0..50).filter(|s| !brake.allows(at(s + 6), at(*s), SEGMENT));
         assert!(refused.eq(29..50));
-        assert!(brake.suspects_line(at(55)));
+        let mut idle = brake.clone();
+        idle.expire(at(70));
+        assert!(brake.suspects_line(at(55)) && !idle.suspects_line(at(70)));
         assert!(brake.allows(at(55), at(45), SEGMENT) && brake.allows(at(55), at(55), SEGMENT));
     }
 

@@ -52,6 +52,7 @@ pub(super) struct Demand {
     /// When it went into the tree, and the time in which all tracks together have its size.
     pub(super) sent: Instant,
     pub(super) stream_time: Duration,
+    pub(super) duration: Duration,
     /// Whether viewers wait for it. Older segments only fill the window of a relay that joins.
     pub(super) is_live: bool,
     /// Whether no other relay is known to have it.
@@ -121,6 +122,7 @@ impl Ration {
     /// Decides whether a segment goes out, and charges it.
     pub(super) fn segment(&mut self, now: Instant, demand: Demand) -> Result<(), Referral> {
         self.spend_savings(RESPONSE_BYTES);
+        self.brake.expire(now);
         let earlier = self
             .grants
             .iter()
@@ -215,7 +217,7 @@ fn handover_time(demand: &Demand, earlier: Option<&Handout>, is_line_full: bool)
         Duration::ZERO
     } else {
         // A line with room for a second copy has delivered the first one by then.
-        demand.stream_time.clamp(HANDOVER_TIME, HANDOVER_TIME_MAX)
+        demand.duration.clamp(HANDOVER_TIME, HANDOVER_TIME_MAX)
     }
 }
 
@@ -231,6 +233,7 @@ mod tests {
             bytes: BYTES,
             sent: Instant::now(),
             stream_time: Duration::ZERO,
+            duration: Duration::from_secs(2),
             is_live,
             is_only_copy: false,
             can_wait: false,
@@ -264,7 +267,6 @@ mod tests {
         ration.record(now, 10 * BYTES, 10 * BYTES);
         let mut is_granted = |s, number, relay: &str| {
             let demand = Demand {
-                stream_time: Duration::from_secs(2),
                 can_wait: true,
                 relay: Some(relay.to_owned()),
                 ..demand(number, true, 0)

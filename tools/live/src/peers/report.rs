@@ -105,6 +105,9 @@ pub(crate) struct SegmentCounts {
     pub(crate) fetched_from_source: u64,
     /// Listed as gaps.
     pub(crate) missing: u64,
+    /// Number of the newest gap. Relays of `79caafd0` omit it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) newest_gap: Option<u64>,
 }
 
 impl RelayStatus {
@@ -147,6 +150,13 @@ impl RelayStatus {
     /// Whether the relay has playlists for viewers.
     pub(crate) fn is_serving(&self) -> bool {
         !matches!(self.state, RelayState::Waiting | RelayState::Unreachable)
+    }
+
+    /// Whether the relay has listed this segment, and no gap since.
+    pub(crate) fn has_listed(&self, number: u64) -> bool {
+        let counts = &self.segments;
+        let is_whole = counts.missing == 0 || counts.newest_gap.is_some_and(|it| it < number);
+        self.is_serving() && is_whole && self.stream.newest >= Some(number)
     }
 
     /// Whether the relay is further behind `other` than the age of a status can explain.

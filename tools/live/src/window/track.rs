@@ -53,6 +53,7 @@ pub(super) struct TrackWindow {
     pub(super) is_on_schedule: bool,
     /// Number of segments that the playlist has skipped.
     pub(super) gaps: u64,
+    pub(super) newest_gap: Option<u64>,
 }
 
 impl TrackWindow {
@@ -67,6 +68,7 @@ impl TrackWindow {
             overdue_at: now,
             is_on_schedule: false,
             gaps: 0,
+            newest_gap: None,
         };
         window.expect_next(now, false);
         window
@@ -344,7 +346,10 @@ impl TrackWindow {
             Some(info) => published.push(info, slot.held.is_none()),
             None => published.push_unknown(&self.track.name),
         }
-        self.gaps += u64::from(slot.held.as_ref().is_none_or(|held| held.info.is_gap));
+        if slot.held.as_ref().is_none_or(|held| held.info.is_gap) {
+            self.gaps += 1;
+            self.newest_gap = Some(published.next - 1);
+        }
         if slot.held.is_some() {
             slot.finalize();
         }
@@ -357,6 +362,7 @@ impl TrackWindow {
         }
         if let Some(behind) = self.published.take_if(|published| published.next < first) {
             self.gaps += first - behind.next;
+            self.newest_gap = Some(first - 1);
             self.joined = now;
         }
         if let Some(published) = &mut self.published {

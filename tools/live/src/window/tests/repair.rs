@@ -81,6 +81,7 @@ fn playlist_waits_6_s_and_never_revises_a_gap() {
     relay.wait(1);
     assert_eq!(relay.listed(), vec![0, -1, 2]);
     assert_eq!(relay.snapshot.counts.segments.missing, 1);
+    assert_eq!(relay.snapshot.counts.segments.newest_gap, Some(1));
     relay.list(&[segment(1)]);
     relay.fetch(&segment(1));
     assert_eq!(relay.listed(), [0, -1, 2]);
