@@ -70,7 +70,7 @@ enum Command {
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
     let cli = Cli::try_parse()
-        .inspect_err(opus_text::terminal::refuse_steering_arguments)
+        .inspect_err(terminal::refuse_steering_arguments)
         .unwrap_or_else(|error| error.exit());
     start_log();
     match run(cli) {
