@@ -144,6 +144,11 @@ fn replica_follows_a_flash_crowd() {
 }
 
 #[test]
+fn conference_survives_a_weak_line_a_crash_and_an_outage() {
+    passes("conference-short");
+}
+
+#[test]
 fn ssh_survives_an_outage() {
     passes("ssh-short");
 }
