@@ -65,8 +65,8 @@ pub fn evaluate(
         delay_us: vec![None; claims.len()],
         ..TreeMetrics::default()
     };
-    for node in 0..claims.len() {
-        if node == root || !wanted[node] {
+    for (node, &is_wanted) in wanted.iter().enumerate() {
+        if node == root || !is_wanted {
             continue;
         }
         let Some(chain) = chain(claims, node, root) else {

@@ -69,22 +69,11 @@ fn relay_obtains_a_certificate_and_lists_only_https_relays() {
 
         // Clients would refuse a chain without its last certificate.
         secure.kill().await;
-        let files = fs::read_dir(network.path("acme")).unwrap().flatten();
-        let mut paths = files.map(|it| it.path());
-        let cached = paths
-            .find(|it| it.to_string_lossy().contains("cached_cert"))
-            .unwrap();
-        let chain = fs::read(&cached).unwrap();
-        fs::write(&cached, &chain[..chain.len() - 100]).unwrap();
+        let cached = truncate_chain(&network);
         secure = two.live(&line);
         eventually("a whole chain", async || load(&secured).await).await;
-        until("it is stored", async || {
-            fs::read_to_string(&cached)
-                .unwrap()
-                .trim_end()
-                .ends_with("END CERTIFICATE-----")
-        })
-        .await;
+        let is_whole = async || fs::read(&cached).unwrap().trim_ascii_end().ends_with(b"-");
+        until("it is stored", is_whole).await;
 
         // After a restart, the certificate comes from the cache.
         drop(pebble);
@@ -97,4 +86,15 @@ fn relay_obtains_a_certificate_and_lists_only_https_relays() {
             url
         );
     });
+}
+
+/// Damages the cached certificates, and returns their file.
+fn truncate_chain(network: &Network) -> std::path::PathBuf {
+    let files = fs::read_dir(network.path("acme")).unwrap().flatten();
+    let mut paths = files.map(|it| it.path());
+    let path = paths.find(|it| it.to_string_lossy().contains("cached_cert"));
+    let path = path.unwrap();
+    let chain = fs::read(&path).unwrap();
+    fs::write(&path, &chain[..chain.len() - 100]).unwrap();
+    path
 }

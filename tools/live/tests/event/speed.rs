@@ -32,7 +32,7 @@ struct Capacity {
 
 #[tokio::test]
 #[ignore = "a benchmark; needs nginx, wrk and two idle cores"]
-async fn relay_serves_half_as_many_viewers_as_nginx() {
+async fn relay_serves_four_fifths_of_the_viewers_of_nginx() {
     let network = Network::new();
     write_encoder(&network, 3);
     let (studio, volunteer) = (network.machine("a").await, network.machine("b").await);
@@ -74,7 +74,7 @@ async fn relay_serves_half_as_many_viewers_as_nginx() {
     };
     let measured = report("viewers", relay.measured, nginx.measured);
     let per_core = report("viewers per busy core", relay.per_core, nginx.per_core);
-    assert!(measured >= 0.5 && per_core >= 0.5);
+    assert!(measured >= 0.8 && per_core >= 0.8);
 }
 
 /// Writes a live playlist that stays as it is.
