@@ -80,8 +80,13 @@ fn title(name: &str) -> &str {
         "unique" => "one node for this identity",
         "specs" => "stored applications",
         "service" => "memory that systemd allows",
-        other => other,
+        other => public_name(other),
     }
+}
+
+/// The name of a check without an address. That of a gateway is `gateway APP=URL`.
+pub(super) fn public_name(name: &str) -> &str {
+    name.split_once('=').map_or(name, |(subject, _)| subject)
 }
 
 /// `text` without multiaddresses, URLs, IP addresses, `host:port` pairs and the host names in them.

@@ -104,7 +104,8 @@ fn node(text: &mut Exposition, status: &Status) {
     // Several checks can have one name, but a series must be unique.
     let mut checks = BTreeMap::new();
     for check in status.checks.iter().flatten() {
-        *checks.entry(&*check.name).or_insert(true) &= check.ok;
+        let name = super::findings::public_name(&check.name);
+        *checks.entry(name).or_insert(true) &= check.ok;
     }
     text.gauge("opus_check_ok", "1 if this check of doctor passes.");
     for (name, ok) in checks {

@@ -77,8 +77,14 @@ fn tree(tree: &OverlayTree, index: &NodeIndex<'_>) -> Markup {
         .iter()
         .map(|it| member(tree, it, index))
         .collect();
+    let own = tree.nodes.iter().find(|it| it.peer == index.me);
     html! {
-        p { (words::tree_summary(tree, index.me)) }
+        p {
+            (words::tree_summary(tree, index.me))
+            @if let Some(parent) = own.and_then(|it| it.parent.as_ref()) {
+                " Its parent is " (index.name(parent)) "."
+            }
+        }
         @if let Some(gap) = words::tree_gap(tree) { p .gap { (gap) } }
         (drawing::tree(&tree.nodes, index))
         (table("tree", &title, &["Node", "Parent", "Delay", "In", "Out"], &rows))
@@ -95,7 +101,7 @@ fn member(tree: &OverlayTree, member: &TreeMember, index: &NodeIndex<'_>) -> Mar
             }
             td {
                 @match &member.parent {
-                    Some(parent) => bdi { (index.caption(parent)) },
+                    Some(parent) => (index.name(parent)),
                     None if member.peer == tree.root => "none (root)",
                     None => "none",
                 }
@@ -134,5 +140,6 @@ fn replicas(app: &AppOverview, list: &ReplicaPage, index: &NodeIndex<'_>) -> Mar
             @if own == 0 { "none" } @else { (own) } "."
         }
         (table("replicas", &title, &head, &rows.collect::<Vec<_>>()))
+        @if app.tree.is_none() { p .aside { "The page of a replica's node shows their rates." } }
     }
 }

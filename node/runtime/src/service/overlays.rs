@@ -46,7 +46,8 @@ pub(super) fn membership<'a>(core: &'a Core, app: &AppRef) -> Result<(AppRow<'a>
             "this node is not a member of the overlay of {}",
             row.app.app
         );
-        Fault::new(Code::NotFound, msg).help("opus-node overlays")
+        Fault::new(Code::NotFound, msg)
+            .help("opus-node overlays lists its overlays; opus-node resolve APP lists replicas")
     })?;
     Ok((row, status))
 }

@@ -16,6 +16,7 @@ use super::browser::{CONTRAST_MIN, URL, assert_fits, assert_quiet, may_run, upda
 use crate::bench::{Bench, Chromium, Node, Release, Running, TCP, ask, assert_has, until};
 
 const SHOWN_PARENTS: &str = "Object.fromEntries([...document.querySelectorAll('.tree tbody tr')]
+    .filter((row) => row.cells[1].textContent.includes(row.dataset.parent?.slice(8, 14) ?? 'none'))
     .map((row) => [row.dataset.node, row.dataset.parent ?? null]))";
 
 /// The parent of each node by its own `overlay.show`, which involves no survey.
@@ -111,6 +112,23 @@ async fn tree_equals_real_parents_before_and_after_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn multicast_tree_equals_real_parents_around_a_crash() {
+    if !may_run().await {
+        return;
+    }
+    let bench = Bench::new();
+    let [sink, root, mut lost] = bench.nodes(["a", "b", "c"], "").await;
+    bench.deploy_film("a").await;
+    let _source = root.attach("film", As::Source).await;
+    let _first = lost.attach("film", As::Sink).await;
+    let _second = sink.attach("film", As::Sink).await;
+    let mut page = Chromium::open(&bench, URL).await;
+    shows_real_tree(&bench, &mut page, &[&root, &lost, &sink]).await;
+    lost.kill().await;
+    shows_real_tree(&bench, &mut page, &[&root, &sink]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn released_node_answers_pings_and_leaves_a_marked_gap() {
     for release in Release::all() {
         let bench = Bench::new();
@@ -172,6 +190,10 @@ async fn members_have_labels_and_no_addresses_or_codes() {
         ))
         .await;
     }
+    host.text("--socket n/s gateway add web http://127.0.0.1:8081")
+        .await;
+    page.until("health.textContent.includes('gateway web')")
+        .await;
     assert_fits(&mut page, 320).await;
     let html = page.eval("document.documentElement.outerHTML").await;
     for hidden in [
