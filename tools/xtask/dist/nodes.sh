@@ -1,7 +1,9 @@
 # shellcheck shell=bash
-# Shared by `check` and `speed`: runs nodes in namespaces that end with the script.
+# Shared by `check`, `from-source` and `speed`: runs nodes in namespaces that end with the script.
 set -Eeuo pipefail
 trap 'echo "error: failed in ${FUNCNAME[*]:-the script}: $BASH_COMMAND" >&2' ERR
+here=$(dirname "$(realpath "$0")")
+root=$(realpath "$here/../../..")
 flags=(--listen /ip4/127.0.0.1/tcp/0 --no-mdns --set upnp=false)
 
 fail() {
@@ -12,6 +14,12 @@ fail() {
 need() { # program, its Debian package
   command -v "$1" >/dev/null || fail "$1 is missing; run \`apt install ${2:-$1}\`"
 }
+
+need_assembler() {
+  python3 -c 'import wasmtime' || fail "run \`pip install -r $here/requirements.txt\`"
+}
+
+readme_line() { grep -m 1 "^$1" "$root/README.md"; }
 
 # Runs the script again in a temporary directory, with loopback as its only network.
 isolate() { # the script's arguments
@@ -49,3 +57,22 @@ deploy_stream() { # name, command of a node
   "${@:2}" app sign spec.toml --key owner.key --out "$1.app"
   "${@:2}" app deploy "$1.app"
 } >>commands.log 2>&1
+
+first() { at first opus-node "$@"; }
+serves() { curl -fsm 5 "$1" | grep hello; }
+
+hosts() { # name, content, port
+  first deploy "$2" --name "$1" >>commands.log 2>&1
+  first gateway add "$1" "http://127.0.0.1:$3" >>commands.log 2>&1
+  await serves "http://127.0.0.1:$3/"
+  echo "ok  hosts a $1"
+}
+
+hosts_site_and_component() {
+  mkdir public
+  echo hello >public/index.html
+  hosts site public 8001
+  python3 -c 'import sys, wasmtime; sys.stdout.buffer.write(wasmtime.wat2wasm(sys.stdin.read()))' \
+    <"$root/node/apphost/tests/guest.wat" >guest.wasm
+  hosts component guest.wasm 8002
+}
