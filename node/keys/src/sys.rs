@@ -71,7 +71,7 @@ pub fn raise_file_limit(wanted: u64) -> u64 {
         u64::MAX
     };
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let possible = maximum.unwrap_or(SYSTEM_MAX).min(wanted);
+    let possible = maximum.unwrap_or(u64::MAX).min(SYSTEM_MAX).min(wanted);
     if current.is_some_and(|soft| soft < possible) {
         let current = Some(possible);
         setrlimit(Resource::Nofile, Rlimit { current, maximum }).ok();

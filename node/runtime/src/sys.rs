@@ -11,6 +11,8 @@ use std::{
     path::Path,
 };
 
+pub(crate) const IS_LINUX: bool = cfg!(target_os = "linux");
+
 /// The kernel's files that features need, each with the effect of its absence.
 const NEEDED: [(&str, &str); 3] = [
     ("/proc/self/status", "limits.memory is not enforced"),
@@ -27,10 +29,10 @@ pub(crate) fn missing_features() -> Option<(String, String)> {
         .iter()
         .filter(|(file, _)| Path::new(file).symlink_metadata().is_err());
     let mut effects: Vec<_> = missing.map(|(_, effect)| *effect).collect();
-    if cfg!(not(target_os = "linux")) {
+    if !IS_LINUX {
         effects.push("gateways can exceed limits.up in bursts");
     }
-    let fix = if cfg!(target_os = "linux") {
+    let fix = if IS_LINUX {
         "mount /proc where the node runs"
     } else {
         "run the node on Linux if you need these features"

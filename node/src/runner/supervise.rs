@@ -172,7 +172,7 @@ impl Supervisor {
         let needs_host = apps.wasm != Trusted::NoOwner;
         match (&self.lacking, &self.host) {
             (Some(lacking), _) if !lacking.is_empty() => {
-                let fix = "run a newer kernel, or run only programs that you trust as your own";
+                let fix = "run a recent Linux, or run only programs that you trust as your own";
                 bad("sandbox", lacking.join("; "), fix.to_owned())
             }
             // A node that hosts only sites is healthy, so it gets a note.

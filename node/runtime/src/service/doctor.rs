@@ -54,7 +54,11 @@ pub(super) async fn run(ctx: &ServiceCtx, disk: &DiskProbe) -> Result<Vec<Check>
     );
     // Last, because they fail until a restart and would hide later problems.
     checks.push(panics_check());
-    checks.extend(sys::missing_features().map(|(cause, fix)| bad("platform", cause, fix)));
+    checks.extend(sys::missing_features().map(|(cause, fix)| Check {
+        // Nothing on another system can be repaired, so it gets a note and can be healthy.
+        ok: !sys::IS_LINUX,
+        ..bad("platform", cause, fix)
+    }));
     Ok(checks)
 }
 
