@@ -150,11 +150,21 @@ impl TypedValueParser for LocationParser {
         _: Option<&clap::Arg>,
         value: &OsStr,
     ) -> Result<Location, clap::Error> {
-        value.to_string_lossy().parse().map_err(|cause| {
-            let message = format!("invalid value for '--from <PLAYLIST>': {cause}\n");
-            clap::Error::raw(ErrorKind::ValueValidation, message)
-        })
+        unwrapped(&value.to_string_lossy())
+            .parse()
+            .map_err(|cause| {
+                let message = format!("invalid value for '--from <PLAYLIST>': {cause}\n");
+                clap::Error::raw(ErrorKind::ValueValidation, message)
+            })
     }
+}
+
+/// Cleans a pasted URL. A file's name and the token of a query may end with any punctuation.
+fn unwrapped(text: &str) -> String {
+    if !text.contains("://") || text.starts_with(char::is_alphabetic) && text.contains('?') {
+        return text.to_owned();
+    }
+    opus_apps::pasted::bare(text)
 }
 
 impl fmt::Display for Location {
@@ -364,6 +374,13 @@ mod tests {
         ] {
             assert_eq!(joined(base, uri), expected.parse().ok(), "{base} {uri}");
         }
+    }
+
+    #[test]
+    fn cleans_pasted_urls_but_not_tokens_or_files() {
+        assert_eq!(unwrapped("<http://a/m?t=1>."), "http://a/m?t=1");
+        assert_eq!(unwrapped("http://a/m?t=1."), "http://a/m?t=1.");
+        assert_eq!(unwrapped("(a)/m"), "(a)/m");
     }
 
     #[test]
