@@ -24,11 +24,15 @@ pub(crate) fn read(path: &Path) -> io::Result<String> {
     }
 }
 
-/// Errors: the bytes are a workbook or an archive.
+/// Errors: the bytes are a workbook, an archive, or large and binary.
 pub(crate) fn decode(bytes: Vec<u8>) -> io::Result<String> {
     if let [b'P', b'K', 3, 4, ..] | [0xd0, 0xcf, 0x11, 0xe0, ..] | [0x1f, 0x8b, ..] = bytes[..] {
         let why = "it is a workbook or an archive, not text; save it as CSV, or unpack it";
         return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+    }
+    // Decoding a disk image or a video would take several times its size.
+    if bytes.len() > TABLE_BYTES_MAX && bytes[..1 << 20].windows(2).any(|it| it == [0, 0]) {
+        return Err(io::Error::other("it is binary data, not text"));
     }
     Ok(match String::from_utf8(bytes) {
         // Plain UTF-8 needs no copy.
