@@ -60,9 +60,14 @@ fn main() -> ExitCode {
 fn run() -> anyhow::Result<()> {
     let mode = std::env::args_os().nth(1).unwrap_or_default();
     if mode != "--compile" && mode != "--http" {
-        return run_module(Args::parse());
+        let args = Args::try_parse()
+            .inspect_err(terminal::refuse_steering_arguments)
+            .unwrap_or_else(|error| error.exit());
+        return run_module(args);
     }
-    let args = ReleaseArgs::parse_from(std::env::args_os().skip(1));
+    let args = ReleaseArgs::try_parse_from(std::env::args_os().skip(1))
+        .inspect_err(terminal::refuse_steering_arguments)
+        .unwrap_or_else(|error| error.exit());
     let dir = PieceDir::new(args.dir);
     let result = if mode == "--compile" {
         http::compile(&dir, &args.manifest, "compiled".as_ref())
@@ -71,7 +76,7 @@ fn run() -> anyhow::Result<()> {
     };
     if let Err(error) = result {
         // The node shows this line to the owner.
-        opus_web::log(format!("{error:#}").replace('\n', " "));
+        opus_web::log(terminal::line(&format!("{error:#}").replace('\n', " ")));
         std::process::exit(1);
     }
     Ok(())

@@ -275,6 +275,7 @@ impl World for Member {
     }
 
     fn log(&mut self, line: &str) {
+        let line = opus_text::terminal::lines(line);
         // A closed log must not stop the program.
         drop(writeln!(io::stdout(), "{line}"));
     }

@@ -9,9 +9,12 @@ use data_encoding::HEXLOWER;
 use opus_ipc::{client::Client, message::RouteResolve};
 use opus_samples::kv::serve::{self, Options};
 use tokio::{
-    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},
 };
+
+/// Room for the longest value and the words before it.
+const REPLY_BYTES_MAX: u64 = 2 * opus_samples::kv::TEXT_MAX as u64;
 
 #[derive(Parser)]
 #[command(version, about = "A replicated key-value store over Opus")]
@@ -56,7 +59,9 @@ enum Command {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
-    let args = Args::parse();
+    let args = Args::try_parse()
+        .inspect_err(opus_text::terminal::refuse_steering_arguments)
+        .unwrap_or_else(|error| error.exit());
     let client = Client::connect(&[args.socket], "kv").await?;
     match args.command {
         Command::Serve {
@@ -109,7 +114,7 @@ async fn ask(client: &Client, app: String, line: &str) -> anyhow::Result<String>
         let mut stream = BufReader::new(stream);
         stream.write_all(format!("{line}\n").as_bytes()).await?;
         let mut answer = String::new();
-        stream.read_line(&mut answer).await?;
+        stream.take(REPLY_BYTES_MAX).read_line(&mut answer).await?;
         if !answer.is_empty() && !matches!(answer.as_str(), "STALE\n" | "BUSY\n") {
             return Ok(answer.trim_end().to_owned());
         }
@@ -118,5 +123,6 @@ async fn ask(client: &Client, app: String, line: &str) -> anyhow::Result<String>
 }
 
 fn print_line(line: &str) -> anyhow::Result<()> {
+    let line = opus_text::terminal::lines(line);
     writeln!(std::io::stdout(), "{line}").context("standard output is closed")
 }

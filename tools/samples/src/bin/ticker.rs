@@ -45,7 +45,9 @@ enum Command {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
-    let args = Args::parse();
+    let args = Args::try_parse()
+        .inspect_err(opus_text::terminal::refuse_steering_arguments)
+        .unwrap_or_else(|error| error.exit());
     let client = Client::connect(&[args.socket], "ticker").await?;
     match args.command {
         Command::Publish {
