@@ -192,7 +192,7 @@ async fn members_have_labels_and_no_addresses_or_codes() {
     }
     host.text("--socket n/s gateway add web http://127.0.0.1:8081")
         .await;
-    page.until("health.textContent.includes('gateway web')")
+    page.until("health.parentNode.textContent.includes('gateway web')")
         .await;
     assert_fits(&mut page, 320).await;
     let html = page.eval("document.documentElement.outerHTML").await;
