@@ -65,13 +65,10 @@ pub fn file_limit() -> Option<u64> {
 /// Raises [`file_limit`] towards `wanted`, and returns how many of these files may be open.
 pub fn raise_file_limit(wanted: u64) -> u64 {
     // macOS refuses more than `OPEN_MAX`, even if the hard limit is higher.
-    const SYSTEM_MAX: u64 = if cfg!(target_os = "macos") {
-        10_240
-    } else {
-        u64::MAX
-    };
+    #[cfg(target_os = "macos")]
+    let wanted = wanted.min(10_240);
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let possible = maximum.unwrap_or(u64::MAX).min(SYSTEM_MAX).min(wanted);
+    let possible = maximum.unwrap_or(u64::MAX).min(wanted);
     if current.is_some_and(|soft| soft < possible) {
         let current = Some(possible);
         setrlimit(Resource::Nofile, Rlimit { current, maximum }).ok();
