@@ -67,7 +67,9 @@ pub fn bare(text: &str) -> String {
     let is_wrapper = |it: char| it.is_whitespace() || WRAPPERS.contains(it) || is_bold && it == '*';
     let visible = text.replace(is_invisible, "");
     let value = visible.trim_start_matches(is_wrapper);
-    let value = value.trim_end_matches(|it| is_wrapper(it) || ".,;…".contains(it));
+    // A URL may end with a bracket that it has opened.
+    let is_own = |it: char| it == ')' && value.contains('(');
+    let value = value.trim_end_matches(|it| is_wrapper(it) && !is_own(it) || ".,;…".contains(it));
     match value.lines().next() {
         None => text.to_owned(),
         // Mail wraps only long values: full names and addresses.

@@ -380,6 +380,7 @@ mod tests {
     fn cleans_pasted_urls_but_not_tokens_or_files() {
         assert_eq!(unwrapped("<http://a/m?t=1>."), "http://a/m?t=1");
         assert_eq!(unwrapped("http://a/m?t=1."), "http://a/m?t=1.");
+        assert_eq!(unwrapped("<http://a/m(f=hls)>"), "http://a/m(f=hls)");
         assert_eq!(unwrapped("(a)/m"), "(a)/m");
     }
 
