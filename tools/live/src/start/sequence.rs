@@ -226,6 +226,7 @@ impl Sequencer {
                     self.anchors += 1;
                     self.anchor = Some(Anchor {
                         first: (tail.next, tail.end_ms),
+                        breaks: tail.discontinuity_sequence,
                         is_seamless: true,
                         number: tail.next - 1,
                         sequence: chunk.sequence,
@@ -295,10 +296,14 @@ impl Sequencer {
             .variants()
             .filter_map(|it| Some(it.tail?.discontinuity_sequence));
         let before = tail.map(|it| it.discontinuity_sequence).or(of_others.max());
+        let own = before.unwrap_or(0) + u64::from(discontinuity);
+        // Players match tracks by this number, also one that was absent at earlier breaks.
+        let shared = self.anchor.filter(|_| discontinuity && is_break);
+        let shared = shared.map(|it| it.breaks + u64::from(plan.junction == Junction::SetsAnchor));
         let mut info = SegmentInfo {
             wall_ms: self.start_ms(&chunk, plan, tail),
             discontinuity,
-            discontinuity_sequence: before.unwrap_or(0) + u64::from(discontinuity),
+            discontinuity_sequence: own.max(shared.unwrap_or(0)),
             ..describe(lane, plan.number, &chunk, source)
         };
         if plan.junction == Junction::SetsAnchor {
@@ -310,6 +315,7 @@ impl Sequencer {
             self.anchors += 1;
             self.anchor = Some(Anchor {
                 first: (number, info.wall_ms),
+                breaks: info.discontinuity_sequence,
                 is_seamless: false,
                 number,
                 sequence: chunk.sequence,

@@ -15,6 +15,8 @@ pub(super) const SKEW_MAX: u64 = 3;
 pub(super) struct Anchor {
     /// The first number after the break, and the start of that segment in Unix ms.
     pub(super) first: (u64, u64),
+    /// The discontinuity sequence of that segment.
+    pub(super) breaks: u64,
     /// Whether the stream goes on from the same encoder.
     pub(super) is_seamless: bool,
     /// A recent segment: its numbers in the stream and at the encoder, and its end.

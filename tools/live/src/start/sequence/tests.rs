@@ -174,6 +174,18 @@ fn restarted_encoder_continues_aligned_after_a_discontinuity() {
 }
 
 #[test]
+fn track_that_missed_a_restart_regains_the_discontinuity_sequence() {
+    let mut team = Team::on_the_air(&["lo", "audio"]);
+    for (run, track) in [(1, "lo"), (2, "lo"), (2, "audio")] {
+        team.run = run;
+        team.write(&[track], [0]);
+        team.send();
+    }
+    assert_eq!(team.tails()["lo"].discontinuity_sequence, 2);
+    assert_eq!(team.tails()["audio"].discontinuity_sequence, 2);
+}
+
+#[test]
 fn jump_of_the_numbering_is_a_break() {
     let mut team = Team::on_the_air(BOTH);
     team.write(BOTH, [u64::MAX - 1]);
