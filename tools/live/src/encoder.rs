@@ -106,6 +106,7 @@ pub(crate) async fn read(from: Location, updates: mpsc::Sender<Update>) -> Failu
         absences = if is_complete { 0 } else { absences + 1 };
         if is_complete || absences >= if has_new { 2 } else { ABSENCES_MIN } {
             encoder.set_tracks(lineup).await;
+            encoder.template.has_worked = true;
         }
     }
 }

@@ -29,8 +29,8 @@ const URI_BYTES_MAX: usize = 16_384;
 /// Limit of a playlist's segments and other tags, which take ten times the memory of their text.
 const ITEMS_MAX: usize = 500_000;
 
-/// Longest segment, ms. A player would start half an hour behind such a stream.
-const DURATION_MS_MAX: f64 = 600_000.0;
+/// Longest segment, ms. A longer one is a jump of the timestamps, as after a pause of the input.
+const DURATION_MS_MAX: u32 = 600_000;
 
 /// A playlist of the encoder.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -169,7 +169,8 @@ pub(super) fn parse(
     }
     let rest = &parser.expand(rest.trim())?;
     let is_uri = !rest.starts_with('#') && (parser.variant.is_none() || rest.contains(".m3u8"));
-    if rest == "#EXT-X-ENDLIST" || (is_settled && is_uri) {
+    let is_rendition = rest.starts_with("#EXT-X-MEDIA:");
+    if rest == "#EXT-X-ENDLIST" || (is_settled && (is_uri || is_rendition)) {
         // If the line is cut short after all, the lines before it still hold.
         _ = parser.read(rest);
     }
@@ -228,7 +229,8 @@ impl Parser {
                 self.has_duration = true;
             }
             "#EXT-X-TARGETDURATION" => {
-                self.playlist.target_s = milliseconds(value)?.div_ceil(1_000);
+                let ms = Some(milliseconds(value)?).filter(|&it| it <= DURATION_MS_MAX);
+                self.playlist.target_s = ms.unwrap_or(0).div_ceil(1_000);
             }
             "#EXT-X-MEDIA-SEQUENCE" if self.playlist.entries.is_empty() => {
                 self.next.sequence = value.parse().ok()?;
@@ -296,7 +298,13 @@ impl Parser {
             return Some(());
         }
         std::mem::take(&mut self.has_duration).then_some(())?;
+        let has_jumped = self.next.duration_ms > DURATION_MS_MAX;
+        if has_jumped {
+            self.omit("a segment's duration of over 10 minutes");
+            self.next.duration_ms = 1_000;
+        }
         let following = ListedSegment {
+            is_discontinuous: has_jumped,
             sequence: self.next.sequence.checked_add(1)?,
             map: self.next.map.clone(),
             date_ms: self
@@ -375,11 +383,11 @@ fn byte_range(text: &str, default_offset: u64) -> Option<ByteRange> {
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "the range is checked"
+    reason = "the cast saturates"
 )]
 fn milliseconds(seconds: &str) -> Option<u32> {
     let ms = (seconds.trim().parse::<f64>().ok()? * 1_000.0).round();
-    (ms <= DURATION_MS_MAX).then(|| ms.max(1.0) as u32)
+    (!ms.is_nan()).then(|| ms.max(1.0) as u32)
 }
 
 #[cfg(test)]

@@ -75,7 +75,8 @@ pub(super) struct Poller {
     text: Bytes,
     /// The result for `text`, once it was read twice.
     settled: Option<Arc<Manifest>>,
-    has_worked: bool,
+    /// Whether the event is under way, so that no problem is fatal.
+    pub(super) has_worked: bool,
     /// When to log the current problem.
     report_at: Option<Instant>,
     /// Whether the last poll had a problem.

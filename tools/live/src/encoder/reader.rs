@@ -42,6 +42,8 @@ pub(super) struct TrackReader {
     /// Whether the playlist was ever seen without its end.
     was_live: bool,
     has_delivered: bool,
+    /// The track was added to a running event, which it must not stop.
+    is_added: bool,
     progress: Option<PlaylistState>,
     /// The lowest target duration of this run. Some encoders raise it permanently after one long
     /// segment, whereas relays do so only while they list it.
@@ -53,6 +55,7 @@ impl TrackReader {
     pub(super) fn new(name: String, poller: Poller, updates: Updates) -> Self {
         Self {
             name,
+            is_added: poller.has_worked,
             poller,
             updates,
             follower: Follower::default(),
@@ -174,7 +177,7 @@ impl TrackReader {
         };
         let segment = base.join(&entry.media.uri).unwrap_or_else(|| base.clone());
         let is_too_large = matches!(error, ReadError::TooLarge(_));
-        if is_too_large && !self.has_delivered {
+        if is_too_large && !self.has_delivered && !self.is_added {
             let help = "shorter segments, as with ffmpeg's -hls_time 2 and a key frame every 2 s";
             return Err(refusal(&segment, &error).help(help));
         }
@@ -190,6 +193,12 @@ impl TrackReader {
         // MediaMTX pads its first playlist with gaps.
         if self.has_delivered || !entry.is_gap {
             tracing::warn!(%segment, %error, "skipped a missing segment of the encoder");
+        }
+        // The track's viewers must not wait until its segments resume.
+        if entry.is_gap && self.has_delivered && later.is_empty() {
+            let empty = Bytes::new();
+            self.deliver(playlist, entry, empty, None, since).await;
+            return Ok(true);
         }
         self.owes_discontinuity |= entry.is_discontinuous;
         self.follower.skip(entry);

@@ -163,6 +163,8 @@ async fn waits_for_a_listed_segment_and_skips_a_lost_one() {
     studio.write("2.ts", "third");
     studio.list("hi.m3u8", 0..3, "");
     assert_eq!(studio.text().await, "hi 0/2 third");
+    studio.list("hi.m3u8", 0..3, "#EXT-X-GAP\n#EXTINF:1,\n3.ts\n");
+    assert_eq!(studio.text().await, "hi 0/3 ", "a gap arrives at once");
 }
 
 #[tokio::test]
@@ -184,6 +186,11 @@ async fn reads_tracks_over_http_and_waits_for_none() {
     let tracks = variant("/hi.m3u8?token=1") + &variant("lo/index.m3u8");
     studio.write("hls/all.m3u8", format!("\u{feff}#EXTM3U\r\n{tracks}"));
     assert_eq!(studio.text().await, "lo 0/7 small");
+    // An added track that is no playlist stops nothing.
+    studio.write("bad", "<html>");
+    let added = variant("/bad");
+    studio.write("hls/all.m3u8", format!("#EXTM3U\n{tracks}{added}"));
+    sleep(4 * TRACKS_INTERVAL).await;
     studio.write("7.ts", "large");
     studio.list("hi.m3u8", 7..8, "");
     assert_eq!(studio.text().await, "hi 0/7 large");

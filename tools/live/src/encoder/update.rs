@@ -50,6 +50,7 @@ pub(crate) struct Chunk {
     pub(crate) date_ms: Option<u64>,
     pub(crate) ranges: Vec<DateRange>,
     pub(crate) container: Container,
+    /// Empty for a gap.
     pub(crate) data: Bytes,
     pub(crate) init: Option<Bytes>,
     pub(crate) digest: Digest,

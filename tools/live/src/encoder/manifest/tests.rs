@@ -43,6 +43,17 @@ fn reads_numbers_ranges_and_changing_maps() {
 fn accepts_byte_order_mark_crlf_and_missing_line_end() {
     let odd = format!("\u{feff}{}", MEDIA.trim_end().replace('\n', " \r\n"));
     assert_eq!(media(&odd, true).unwrap(), media(MEDIA, true).unwrap());
+    let tracks = b"#EXTM3U\n#EXT-X-STREAM-INF:\nhi\n#EXT-X-MEDIA:TYPE=AUDIO";
+    assert!(matches!(parse(tracks, true), Ok(Manifest::Multivariant(it, _)) if it.len() == 2));
+}
+
+#[test]
+fn duration_of_a_lunch_break_becomes_a_discontinuity() {
+    let text = "#EXTM3U\n#EXT-X-TARGETDURATION:2700\n#EXTINF:2700\na\n#EXTINF:2\nb\n";
+    let playlist = media(text, true).unwrap();
+    assert_eq!(playlist.target_s, 0);
+    assert_eq!(playlist.entries[0].duration_ms, 1_000);
+    assert!(playlist.entries[1].is_discontinuous);
 }
 
 #[test]

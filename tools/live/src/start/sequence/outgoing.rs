@@ -43,7 +43,7 @@ pub(super) fn describe(
         discontinuity_sequence: 0,
         length: u32::try_from(chunk.data.len()).unwrap_or(u32::MAX),
         digest: chunk.digest,
-        is_gap: false,
+        is_gap: chunk.data.is_empty(),
         tags: Vec::new(),
     }
 }
