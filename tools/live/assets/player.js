@@ -202,8 +202,9 @@ function measureLag({ endSN, fragments }) {
   playback.newest = endSN;
   playback.grownAt = performance.now();
   const lagS = (playback.grownAt + clockMs - fragments.at(-1)?.endProgramDateTime) / 1000;
-  const hasGrown = playback.lagS > LAG_S_MAX / 2;
-  playback.lagS = lagS > 0 && (lagS < LAG_S_MAX || hasGrown) ? lagS : 0;
+  // A large lag is a wrong clock, unless it has grown gradually or the source is gone.
+  const isReal = playback.lagS > LAG_S_MAX / 2 || event === "stalled";
+  playback.lagS = lagS > 0 && (lagS < LAG_S_MAX || isReal) ? lagS : 0;
 }
 
 /** The position that a live viewer should have, or NaN. It stops while the playlist does. */
