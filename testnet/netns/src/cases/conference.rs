@@ -141,7 +141,8 @@ impl Conference<'_> {
             .await?;
         audience.watch("no fault", interval).await?;
 
-        let busiest = busiest().await;
+        let busiest = poll_for(scaled(PATIENCE), busiest).await;
+        let busiest = busiest.context("no relay forwards the stream")?;
         let phase = format!("the line of {busiest} shrinks");
         let site = self.bed.net.site_of(busiest)?.space.name();
         self.bed.net.set_upload(site, Some(SHRUNK_KBIT_PER_S))?;
@@ -210,14 +211,14 @@ impl Conference<'_> {
 }
 
 /// The relay with the most children in the tree of the viewer's room.
-async fn busiest() -> &'static str {
+async fn busiest() -> Option<&'static str> {
     let mut most = (0, RELAYS[0]);
     for host in RELAYS {
         let app = ROOMS[0].to_owned();
         let shown = ask(host, &OverlayShow { app }).await;
         most = most.max((shown.map_or(0, |it| it.place.children.len()), host));
     }
-    most.1
+    (most.0 > 0).then_some(most.1)
 }
 
 async fn prints(host: &str, words: &str) -> anyhow::Result<()> {
