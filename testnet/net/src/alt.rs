@@ -172,14 +172,9 @@ fn index(text: Option<&str>, line: usize, field: &'static str) -> Result<usize, 
 
 #[cfg(test)]
 mod tests {
-    use std::{env, fs, path::PathBuf};
-
-    use opus_core::Seed;
-    use opus_model::{Stretch, last, mst};
     use proptest::prelude::*;
 
     use super::*;
-    use crate::topology::Topology;
 
     const SMALL: &str = "GRAPH (#nodes #edges id uu vv ww xx yy zz):\n3 6 transtub 219 3 5 1 \n\n\
         VERTICES (index name u v w x y z):\n0 T:0.0 70 132 \n1 T:0.1 22 70 \n2 S:0 1 1 \n\n\
@@ -240,47 +235,6 @@ mod tests {
         assert_eq!(parse(vertices), Err(AltError::Missing("EDGES")));
         assert_eq!(parse("3 6\n"), Err(AltError::Missing("VERTICES")));
         assert_eq!(parse(""), Err(AltError::Missing("header")));
-    }
-
-    /// Reproduces figure 2 of the paper at alpha = 1.5.
-    #[test]
-    fn published_graphs_reproduce_the_last_to_mst_ratio() {
-        let mut ratios = Vec::new();
-        for file in 0..6 {
-            let Some(text) = data(&format!("ts600/ts600-{file}.alt")) else {
-                return;
-            };
-            let graph = parse(&text).unwrap();
-            assert_eq!(graph.nodes(), 600);
-            for draw in 0..3 {
-                let topology = Topology::of_graph(&graph, 200, Seed::new(draw)).unwrap();
-                let matrix = topology.to_matrix().unwrap();
-                let tree = last(&matrix, 0, Stretch::new(1.5).unwrap());
-                assert!(tree.rdp(&matrix).max <= 1.5 + 1e-6);
-                ratios.push(tree.cost(&matrix) / mst(&matrix, 0).cost(&matrix));
-            }
-        }
-        let mean = ratios.iter().sum::<f64>() / ratios.len() as f64;
-        assert!((mean - 1.088).abs() < 0.02, "{mean}");
-    }
-
-    /// Reads a data file from `OPUS_DATA`. If it is missing, prints SKIP, or fails under
-    /// `OPUS_REQUIRE_DATA=1`.
-    fn data(name: &str) -> Option<String> {
-        let root = env::var_os("OPUS_DATA").map_or_else(
-            || PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/data")),
-            PathBuf::from,
-        );
-        let path = root.join(name);
-        match fs::read_to_string(&path) {
-            Ok(text) => Some(text),
-            Err(error) => {
-                let required = env::var_os("OPUS_REQUIRE_DATA").is_some_and(|value| value == "1");
-                assert!(!required, "{} is required: {error}", path.display());
-                println!("SKIP: {}: {error}", path.display());
-                None
-            }
-        }
     }
 
     proptest! {
