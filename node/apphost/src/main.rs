@@ -60,14 +60,10 @@ fn main() -> ExitCode {
 fn run() -> anyhow::Result<()> {
     let mode = std::env::args_os().nth(1).unwrap_or_default();
     if mode != "--compile" && mode != "--http" {
-        let args = Args::try_parse()
-            .inspect_err(terminal::refuse_steering_arguments)
-            .unwrap_or_else(|error| error.exit());
-        return run_module(args);
+        return run_module(terminal::arguments(Args::try_parse(), clap::Error::exit));
     }
-    let args = ReleaseArgs::try_parse_from(std::env::args_os().skip(1))
-        .inspect_err(terminal::refuse_steering_arguments)
-        .unwrap_or_else(|error| error.exit());
+    let args = ReleaseArgs::try_parse_from(std::env::args_os().skip(1));
+    let args = terminal::arguments(args, clap::Error::exit);
     let dir = PieceDir::new(args.dir);
     let result = if mode == "--compile" {
         http::compile(&dir, &args.manifest, "compiled".as_ref())

@@ -62,12 +62,15 @@ pub fn complain(text: &str) {
     drop(writeln!(io::stderr(), "{}", message(text)));
 }
 
-/// Exits with a usage `error` if an argument [`steers`], because clap would quote it as it is.
-pub fn refuse_steering_arguments(error: &impl fmt::Display) {
-    if std::env::args_os().any(|it| it.to_string_lossy().contains(steers)) {
+/// Returns the `parsed` arguments, or exits. clap's `exit` would print one that [`steers`] raw.
+pub fn arguments<T, E: fmt::Display>(parsed: Result<T, E>, exit: fn(&E) -> !) -> T {
+    parsed.unwrap_or_else(|error| {
+        if !std::env::args_os().any(|it| it.to_string_lossy().contains(steers)) {
+            exit(&error);
+        }
         complain(&error.to_string());
-        std::process::exit(2);
-    }
+        std::process::exit(2)
+    })
 }
 
 /// Writes one field of a log line, for `debug_fn` of tracing-subscriber.

@@ -75,9 +75,7 @@ fn main() -> ExitCode {
         .with_env_filter(tracing_subscriber::EnvFilter::from_env("OPUS_LOG"))
         .with_writer(std::io::stderr)
         .init();
-    let Args { command } = Args::try_parse()
-        .inspect_err(opus_text::terminal::refuse_steering_arguments)
-        .unwrap_or_else(|error| error.exit());
+    let Args { command } = opus_text::terminal::arguments(Args::try_parse(), clap::Error::exit);
     if !matches!(command, Command::Run(_)) {
         disable_huge_pages();
     }

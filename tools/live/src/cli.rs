@@ -69,9 +69,7 @@ enum Command {
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
-    let cli = Cli::try_parse()
-        .inspect_err(terminal::refuse_steering_arguments)
-        .unwrap_or_else(|error| error.exit());
+    let cli = terminal::arguments(Cli::try_parse(), clap::Error::exit);
     start_log();
     match run(cli) {
         Ok(()) => ExitCode::SUCCESS,

@@ -50,9 +50,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let args = Args::try_parse()
-        .inspect_err(opus_text::terminal::refuse_steering_arguments)
-        .unwrap_or_else(|error| error.exit());
+    let args = opus_text::terminal::arguments(Args::try_parse(), clap::Error::exit);
     match args.command {
         Command::Overlay(args) => run("opus-plan overlay", &args, overlay::answer, overlay::write),
         Command::Knob(args) => run("opus-plan knob", &args, knob::answer, knob::write),

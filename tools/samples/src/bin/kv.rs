@@ -59,9 +59,7 @@ enum Command {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
-    let args = Args::try_parse()
-        .inspect_err(opus_text::terminal::refuse_steering_arguments)
-        .unwrap_or_else(|error| error.exit());
+    let args = opus_text::terminal::arguments(Args::try_parse(), clap::Error::exit);
     let client = Client::connect(&[args.socket], "kv").await?;
     match args.command {
         Command::Serve {
@@ -123,6 +121,9 @@ async fn ask(client: &Client, app: String, line: &str) -> anyhow::Result<String>
 }
 
 fn print_line(line: &str) -> anyhow::Result<()> {
-    let line = opus_text::terminal::lines(line);
+    // A pipe gets the value as it was stored.
+    let is_shown = std::io::IsTerminal::is_terminal(&std::io::stdout());
+    let escaped = is_shown.then(|| opus_text::terminal::lines(line));
+    let line = escaped.as_deref().unwrap_or(line);
     writeln!(std::io::stdout(), "{line}").context("standard output is closed")
 }

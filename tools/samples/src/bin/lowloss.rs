@@ -58,9 +58,7 @@ enum Command {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
-    let args = Args::try_parse()
-        .inspect_err(opus_text::terminal::refuse_steering_arguments)
-        .unwrap_or_else(|error| error.exit());
+    let args = opus_text::terminal::arguments(Args::try_parse(), clap::Error::exit);
     let client = Client::connect(&[args.socket], "lowloss").await?;
     let role = match args.command {
         Command::Send { .. } => As::Source,
