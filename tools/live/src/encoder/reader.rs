@@ -41,9 +41,8 @@ pub(super) struct TrackReader {
     owes_discontinuity: bool,
     /// Whether the playlist was ever seen without its end.
     was_live: bool,
-    has_delivered: bool,
-    /// The track was added to a running event, which it must not stop.
-    is_added: bool,
+    /// The track has delivered a segment, or was added to a running event.
+    is_under_way: bool,
     progress: Option<PlaylistState>,
     /// The lowest target duration of this run. Some encoders raise it permanently after one long
     /// segment, whereas relays do so only while they list it.
@@ -55,7 +54,7 @@ impl TrackReader {
     pub(super) fn new(name: String, poller: Poller, updates: Updates) -> Self {
         Self {
             name,
-            is_added: poller.has_worked,
+            is_under_way: poller.has_worked,
             poller,
             updates,
             follower: Follower::default(),
@@ -63,7 +62,6 @@ impl TrackReader {
             attempt_time: Duration::ZERO,
             owes_discontinuity: false,
             was_live: false,
-            has_delivered: false,
             progress: None,
             target_s: None,
             sent_ranges: BTreeSet::new(),
@@ -177,7 +175,7 @@ impl TrackReader {
         };
         let segment = base.join(&entry.media.uri).unwrap_or_else(|| base.clone());
         let is_too_large = matches!(error, ReadError::TooLarge(_));
-        if is_too_large && !self.has_delivered && !self.is_added {
+        if is_too_large && !self.is_under_way {
             let help = "shorter segments, as with ffmpeg's -hls_time 2 and a key frame every 2 s";
             return Err(refusal(&segment, &error).help(help));
         }
@@ -191,11 +189,11 @@ impl TrackReader {
             return Ok(false);
         }
         // MediaMTX pads its first playlist with gaps.
-        if self.has_delivered || !entry.is_gap {
+        if self.is_under_way || !entry.is_gap {
             tracing::warn!(%segment, %error, "skipped a missing segment of the encoder");
         }
         // The track's viewers must not wait until its segments resume.
-        if entry.is_gap && self.has_delivered && later.is_empty() {
+        if entry.is_gap && self.is_under_way && later.is_empty() {
             let empty = Bytes::new();
             self.deliver(playlist, entry, empty, None, since).await;
             return Ok(true);
@@ -215,7 +213,7 @@ impl TrackReader {
     ) {
         let (digest, now) = (Digest::of(&data), Instant::now());
         self.follower.take(now, entry, digest, data.len());
-        self.has_delivered = true;
+        self.is_under_way = true;
         self.poller.recover();
         // The newest segment also carries the ranges that are still to come.
         let dated = entry
