@@ -262,10 +262,7 @@ impl OriginServer {
             )
             .min(duration),
             duration,
-            can_wait: request
-                .headers()
-                .get(WAIT_HEADER)
-                .is_some_and(|it| it == "1"),
+            can_wait: request.headers().get(WAIT_HEADER).map(|it| it == "1"),
             relay,
         })
     }

@@ -41,6 +41,10 @@ const HANDOVER_TIME_MAX: Duration = Duration::from_secs(6);
 /// relays ask, and their downloads together would crowd the stream out of the line.
 const TURN_TIME: Duration = Duration::from_secs(4);
 
+/// Time for which a relay that could not pass a segment on lets the others ask first. It would
+/// otherwise win most races, because only the others lose time by asking it.
+const YIELD_TIME: Duration = Duration::from_secs(120);
+
 /// Remembered segments. Overflow: the oldest is forgotten, and may go out again.
 const GRANTS_MAX: usize = 4_096;
 
@@ -57,8 +61,8 @@ pub(super) struct Demand {
     pub(super) is_live: bool,
     /// Whether no other relay is known to have it.
     pub(super) is_only_copy: bool,
-    /// Whether the relay can get it from the one that has asked first.
-    pub(super) can_wait: bool,
+    /// Whether the relay can get it from the one that has asked first. Older relays do not say.
+    pub(super) can_wait: Option<bool>,
     /// The base URL of the relay, if it is credible.
     pub(super) relay: Option<String>,
 }
@@ -77,6 +81,8 @@ pub(super) struct Ration {
     lists: (f64, Instant),
     grants: VecDeque<Handout>,
     brake: Brake,
+    /// The relay that last failed to pass a segment on, and until when it yields.
+    slow: Option<(String, Instant)>,
 }
 
 #[derive(Debug)]
@@ -94,6 +100,7 @@ impl Ration {
             lists: (LIST_BURST_BYTES, now),
             grants: VecDeque::new(),
             brake: Brake::default(),
+            slow: None,
         }
     }
 
@@ -142,20 +149,29 @@ impl Ration {
             });
         let is_recent = |it: &Handout| now - it.at < handover * (1 << (it.copies - 1).min(4));
         // A refusal would lose the segment, whose copy for the tree may never have left.
-        let is_free = demand.is_only_copy && grant.is_none();
+        let is_first = demand.is_only_copy && grant.is_none();
+        // A copy that is stuck at a slow relay reaches no viewer, so it does not count.
+        let stuck = grant.and_then(|it| it.stuck_at(&demand));
+        let is_free = is_first || stuck.is_some();
+        self.slow.take_if(|(_, until)| now >= *until);
+        let yields = grant.is_none()
+            && now - demand.sent < HANDOVER_TIME_MAX
+            && (self.slow.as_ref()).is_some_and(|(it, _)| demand.relay.as_ref() == Some(it));
         // A relay that lacks what others have says nothing about this line.
-        let is_braked = demand.is_only_copy
-            && grant.is_none()
-            && !self.brake.allows(now, demand.sent, demand.stream_time);
+        let is_braked = is_first && !self.brake.allows(now, demand.sent, demand.stream_time);
         if is_braked
+            || yields
             || (self.credit < needed && !is_free)
-            || grant.is_some_and(is_recent)
+            || (grant.is_some_and(is_recent) && !is_free)
             || turn.is_some()
         {
             let holder = grant.or(turn).and_then(|it| it.demand.relay.clone());
             return Err(Referral(
                 holder.filter(|it| Some(it) != demand.relay.as_ref()),
             ));
+        }
+        if let Some(relay) = stuck {
+            self.slow = Some((relay, now + YIELD_TIME));
         }
         self.brake.charge(now, demand.stream_time);
         if is_free {
@@ -198,6 +214,15 @@ impl Ration {
     }
 }
 
+impl Handout {
+    /// The relay with this first copy, if `other` has found it too slow while viewers wait.
+    fn stuck_at(&self, other: &Demand) -> Option<String> {
+        let is_complaint = other.is_live && other.can_wait == Some(false) && !other.is_hidden();
+        let holder = self.demand.relay.clone().filter(|it| !is_route(it));
+        holder.filter(|_| is_complaint && self.copies == 1 && self.demand.relay != other.relay)
+    }
+}
+
 impl Demand {
     /// Whether viewers cannot reach the relay, and other relays only through a tunnel.
     fn is_hidden(&self) -> bool {
@@ -208,7 +233,7 @@ impl Demand {
 /// The time that `demand` waits for the relay that got the `earlier` copy.
 fn handover_time(demand: &Demand, earlier: Option<&Handout>, is_line_full: bool) -> Duration {
     let holder = earlier.map(|it| &it.demand);
-    if !demand.can_wait || holder.is_some_and(|it| it.relay == demand.relay) {
+    if demand.can_wait != Some(true) || holder.is_some_and(|it| it.relay == demand.relay) {
         HANDOVER_TIME
     } else if is_line_full || !demand.is_live || demand.is_hidden() {
         HANDOVER_TIME_MAX
@@ -236,7 +261,7 @@ mod tests {
             duration: Duration::from_secs(2),
             is_live,
             is_only_copy: false,
-            can_wait: false,
+            can_wait: None,
             relay: Some(format!("http://relay{relay}")),
         }
     }
@@ -267,7 +292,7 @@ mod tests {
         ration.record(now, 10 * BYTES, 10 * BYTES);
         let mut is_granted = |s, number, relay: &str| {
             let demand = Demand {
-                can_wait: true,
+                can_wait: Some(true),
                 relay: Some(relay.to_owned()),
                 ..demand(number, true, 0)
             };
@@ -276,6 +301,19 @@ mod tests {
         assert!(is_granted(0, 7, "opus-web:40000") && is_granted(0, 7, "http://a"));
         assert!(is_granted(0, 8, "http://a") && !is_granted(1, 8, "http://b"));
         assert!(!is_granted(2, 8, "opus-web:40000") && is_granted(2, 8, "http://b"));
+    }
+
+    #[test]
+    fn slow_relay_neither_blocks_a_second_copy_nor_gets_the_next_first_one() {
+        let mut ration = Ration::new(Instant::now());
+        let mut is_granted = |number, relay, can_wait| {
+            let mut demand = demand(number, true, relay);
+            (demand.is_only_copy, demand.can_wait) = (true, Some(can_wait));
+            ration.segment(Instant::now(), demand).is_ok()
+        };
+        assert!(is_granted(7, 1, true) && !is_granted(7, 2, true));
+        assert!(is_granted(7, 2, false) && !is_granted(7, 3, false));
+        assert!(!is_granted(8, 1, true) && is_granted(8, 2, true));
     }
 
     #[test]
