@@ -1,6 +1,5 @@
 //! Tests that generated networks are connected, reproducible and have exact delays.
 
-use opus_model::{Stretch, last, mst};
 use proptest::prelude::*;
 
 use super::*;
@@ -89,20 +88,6 @@ fn ten_thousand_members_need_no_matrix() {
         far += u32::from(rtt_us > 50_000);
     }
     assert!(far > 5_000, "{far}");
-}
-
-#[test]
-fn last_to_mst_ratio_matches_published_graphs() {
-    let mut ratios = Vec::new();
-    for seed in 0..12 {
-        let topology = Topology::of_transit_stub(network(seed), 200, Seed::new(seed)).unwrap();
-        let matrix = topology.to_matrix().unwrap();
-        let tree = last(&matrix, 0, Stretch::new(1.5).unwrap());
-        ratios.push(tree.cost(&matrix) / mst(&matrix, 0).cost(&matrix));
-    }
-    // The ratio of the original graphs, with a wider tolerance for different and fewer samples.
-    let mean = ratios.iter().sum::<f64>() / ratios.len() as f64;
-    assert!((mean - 1.088).abs() < 0.04, "{mean}");
 }
 
 prop_compose! {

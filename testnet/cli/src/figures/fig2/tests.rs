@@ -143,6 +143,9 @@ fn generated_networks_give_the_same_shape() {
             .is_sorted_by(|a, b| a.rdp_mean <= b.rdp_mean + 0.01)
     );
     assert!(first.cost_mst > 1.5 && last.rdp_mean > 1.2);
+    // The ratio of the original graphs, with a wider tolerance for different and fewer samples.
+    let point = series.points.iter().find(|point| point.alpha >= 1.5);
+    assert_near("LAST/MST", 1.5, point.unwrap().cost_mst, (1.088, 0.04));
 }
 
 #[test]
