@@ -225,10 +225,7 @@ mod tests {
         };
         let members = BTreeMap::from([("a".to_owned(), member)]);
         let findings = check_manifests(&Tree::of(files), &members);
-        findings
-            .into_iter()
-            .map(|finding| finding.rule.name)
-            .collect()
+        findings.iter().map(|it| it.rule.name).collect()
     }
 
     #[test]

@@ -93,10 +93,7 @@ mod tests {
         let text = format!("first\n{line}\n");
         let findings = check(&Tree::of(&[(file, &text)]));
         assert!(findings.iter().all(|finding| finding.line == 2));
-        findings
-            .into_iter()
-            .map(|finding| finding.rule.name)
-            .collect()
+        findings.iter().map(|it| it.rule.name).collect()
     }
 
     #[test]
