@@ -6,7 +6,8 @@
 //! waker fires or it receives an event.
 //!
 //! libp2p also moves a handler through several futures, and the final one keeps space for each
-//! copy. Unboxed, the node's 9 kB handler would take 33 kB per connection.
+//! copy. Unboxed, the node's 9 kB handler would take 33 kB per connection. Its events are boxed
+//! too, because that future and the connection's channels keep space for the largest ones.
 //!
 //! A panic must not end the connection's task, because only that task can report the connection as
 //! closed.
@@ -18,7 +19,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::AcqRel, Ordering::Release},
     },
-    task::{Context, Poll, Wake, Waker},
+    task::{Context, Poll, Wake, Waker, ready},
 };
 
 use futures::task::AtomicWaker;
@@ -226,7 +227,7 @@ impl<B: NetworkBehaviour> NetworkBehaviour for Quiet<B> {
         event: THandlerOutEvent<Self>,
     ) {
         match event {
-            Ok(event) => self.inner.on_connection_handler_event(peer, id, event),
+            Ok(event) => self.inner.on_connection_handler_event(peer, id, *event),
             Err(Panicked) => self.panicked.push((peer, id)),
         }
     }
@@ -236,7 +237,7 @@ impl<B: NetworkBehaviour> NetworkBehaviour for Quiet<B> {
         cx: &mut Context<'_>,
     ) -> Poll<ToSwarm<Self::ToSwarm, THandlerInEvent<Self>>> {
         let Some((peer_id, id)) = self.panicked.pop() else {
-            return self.inner.poll(cx);
+            return self.inner.poll(cx).map(|event| event.map_in(Box::new));
         };
         Poll::Ready(ToSwarm::CloseConnection {
             peer_id,
@@ -246,8 +247,8 @@ impl<B: NetworkBehaviour> NetworkBehaviour for Quiet<B> {
 }
 
 impl<H: ConnectionHandler> ConnectionHandler for QuietHandler<H> {
-    type FromBehaviour = H::FromBehaviour;
-    type ToBehaviour = Result<H::ToBehaviour, Panicked>;
+    type FromBehaviour = Box<H::FromBehaviour>;
+    type ToBehaviour = Result<Box<H::ToBehaviour>, Panicked>;
     type InboundProtocol = H::InboundProtocol;
     type OutboundProtocol = H::OutboundProtocol;
     type InboundOpenInfo = H::InboundOpenInfo;
@@ -282,7 +283,7 @@ impl<H: ConnectionHandler> ConnectionHandler for QuietHandler<H> {
             Some(Poll::Ready(event)) => {
                 // The handler may have more events.
                 self.flag.is_set.store(true, Release);
-                Poll::Ready(event.map_custom(Ok))
+                Poll::Ready(event.map_custom(|event| Ok(Box::new(event))))
             }
             None if self.condition == Condition::Panicked => {
                 self.condition = Condition::Reported;
@@ -294,11 +295,12 @@ impl<H: ConnectionHandler> ConnectionHandler for QuietHandler<H> {
 
     fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<Option<Self::ToBehaviour>> {
         let step = self.condition.guard(|| self.inner.poll_close(cx));
-        step.unwrap_or(Poll::Ready(None)).map(|event| event.map(Ok))
+        let event = ready!(step.unwrap_or(Poll::Ready(None)));
+        Poll::Ready(event.map(Box::new).map(Ok))
     }
 
-    fn on_behaviour_event(&mut self, event: H::FromBehaviour) {
-        self.notify(|handler| handler.on_behaviour_event(event));
+    fn on_behaviour_event(&mut self, event: Self::FromBehaviour) {
+        self.notify(|handler| handler.on_behaviour_event(*event));
     }
 
     fn on_connection_event(
@@ -380,7 +382,7 @@ mod tests {
             let ConnectionHandlerEvent::NotifyBehaviour(event) = event else {
                 panic!("unexpected substream request");
             };
-            events.push(event.unwrap());
+            events.push(*event.unwrap());
         }
         (events, handler.inner.polls)
     }
@@ -390,7 +392,7 @@ mod tests {
         let (mut handler, task) = (QuietHandler::new(Echo::default(), false, 1), Arc::default());
         assert_eq!(run(&mut handler, &task), (vec![], 1));
         assert_eq!(run(&mut handler, &task), (vec![], 1), "nothing happened");
-        handler.on_behaviour_event(7);
+        handler.on_behaviour_event(Box::new(7));
         assert_eq!(
             run(&mut handler, &task),
             (vec![7], 3),
