@@ -99,7 +99,9 @@ pub(super) fn without_addresses(text: &str) -> String {
     for piece in without_urls(text).split_inclusive(|c| !is_inside(c)) {
         let word = piece.trim_end_matches(|c| !is_inside(c));
         let bare = word.trim_end_matches(['.', ':']);
-        if is_address(bare) || hosts.contains(&bare) {
+        // The path of a certificate usually contains its domain.
+        let mut domains = hosts.iter().filter(|host| host.contains('.'));
+        if is_address(bare) || hosts.contains(&bare) || domains.any(|it| bare.contains(it)) {
             result.push_str(HIDDEN);
             result.push_str(&piece[bare.len()..]);
         } else if is_address(word) {
@@ -137,7 +139,7 @@ fn is_address(word: &str) -> bool {
     let is_multiaddress = word.contains('/') && word.split('/').any(|it| PROTOCOLS.contains(&it));
     let has_ipv4 = (word.split(|c: char| !c.is_ascii_digit() && c != '.'))
         .any(|part| part.trim_matches('.').parse::<Ipv4Addr>().is_ok());
-    let has_ipv6 = (word.split(|c: char| !c.is_ascii() || "[]/%".contains(c)))
+    let has_ipv6 = (word.split(|c: char| !c.is_ascii() || "[]/%-_".contains(c)))
         .any(|part| part.trim_end_matches('.').parse::<Ipv6Addr>().is_ok());
     let has_port = word.rsplit_once(':').is_some_and(|(host, rest)| {
         let port = rest.split('/').next().unwrap_or_default();
@@ -162,6 +164,7 @@ mod tests {
             "203.0.113.7:4801",
             "2001:db8::1",
             "2001:db8::",
+            "home-2001:db8::a",
             "2001:db8::/48",
             "::ffff:203.0.113.7",
             "[fe80::1%eth0]:4801",
@@ -185,6 +188,8 @@ mod tests {
         let cause = r#"/dns4/boot.example/tcp/1 does not answer (no record for "boot.example.")"#;
         let wanted = r#"[address] does not answer (no record for "[address].")"#;
         assert_eq!(without_addresses(cause), wanted);
+        let cause = "https://example.org: /etc/tls/example.org.pem expired";
+        assert_eq!(without_addresses(cause), "[address]: [address] expired");
     }
 
     #[test]
