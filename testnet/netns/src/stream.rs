@@ -77,7 +77,7 @@ impl Bed {
         })
     }
 
-    fn client(&self, host: &str, line: &str) -> anyhow::Result<Command> {
+    pub(crate) fn client(&self, host: &str, line: &str) -> anyhow::Result<Command> {
         let mut command = self.command(host, &format!("{line} --socket socket"))?;
         command.stdout(Stdio::null()).stderr(Stdio::null());
         Ok(command)

@@ -40,6 +40,10 @@ async fn download_under_faults(
 ) -> anyhow::Result<Duration> {
     two_homes(bed, RandomPort).await?;
     let mut shell = bed.forward_via("b1", "relay").await?;
+    let peer = bed.status("a1").await.context("a1 has ended")?.peer_id;
+    let ping = bed.client("b1", &format!("ping {peer}"))?.output().await?;
+    let printed = String::from_utf8_lossy(&ping.stdout);
+    ensure!(printed.contains("path   relayed"), "{ping:?}");
     let begun = Instant::now();
     let mut download = bed.download("b1", FORWARD_PORT, bytes).await?;
     download.receive(bytes / 4).await?;
