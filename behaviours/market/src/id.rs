@@ -61,3 +61,11 @@ impl fmt::Debug for Bidder {
         write!(f, "{:x}@{:?}", self.app.0, self.region)
     }
 }
+
+#[cfg(test)]
+pub(crate) fn bidder(app: u64) -> Bidder {
+    Bidder {
+        region: Region::default(),
+        app: OverlayId(app),
+    }
+}

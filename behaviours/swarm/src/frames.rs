@@ -168,7 +168,7 @@ impl<P: Plane> Behaviour<P> {
             port,
             Arc::clone(&self.plane),
             Arc::clone(&self.counters),
-            has_independent_streams(over),
+            is_quic(over),
             pacer,
         ))
     }
@@ -348,8 +348,8 @@ impl<P: Plane> NetworkBehaviour for Behaviour<P> {
     }
 }
 
-/// Whether each substream of a connection keeps its own order, as over QUIC.
-fn has_independent_streams(address: &Multiaddr) -> bool {
+/// Whether a connection uses QUIC, where each substream keeps its own order.
+pub fn is_quic(address: &Multiaddr) -> bool {
     address.iter().any(|part| part == Protocol::QuicV1)
 }
 

@@ -7,7 +7,7 @@ mod circuits;
 mod dials;
 mod hostile;
 mod lab;
-mod messages;
+pub(crate) mod messages;
 mod plane;
 mod streams;
 mod stripes;

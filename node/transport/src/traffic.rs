@@ -28,7 +28,7 @@ use std::{
     },
 };
 
-use libp2p::{Multiaddr, multiaddr::Protocol};
+use libp2p::Multiaddr;
 use opus_site::lending::NARROW_BYTES_PER_S;
 use opus_swarm::meter::{Direction, Meter, Route, Transport, Zone};
 use tokio::sync::watch;
@@ -71,7 +71,7 @@ impl Traffic {
 
     /// The route of a direct libp2p connection with `remote`.
     pub fn route_of(&self, remote: &Multiaddr) -> Route {
-        let transport = if remote.iter().any(|part| part == Protocol::QuicV1) {
+        let transport = if opus_swarm::frames::is_quic(remote) {
             Transport::Quic
         } else {
             Transport::Yamux

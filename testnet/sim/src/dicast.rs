@@ -18,7 +18,7 @@ mod oracle;
 mod outcome;
 mod scenario;
 mod sites;
-mod workload;
+pub(crate) mod workload;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -62,8 +62,6 @@ pub struct Census {
     pub height: u8,
     /// Clusters of level 1.
     pub clusters: usize,
-    /// Clusters of the tree outside the size limits: d to 3d - 1, or 2 to 3d - 1 for the root.
-    pub wrong_size: usize,
 }
 
 impl<'a> Hierarchy<'a> {
@@ -259,8 +257,8 @@ impl<'a> Hierarchy<'a> {
         self.members[node].map(|member| member.agent)
     }
 
-    /// Computes the summary counts. `size_min` is d.
-    pub fn census(&self, driver: &Driver<Node<impl SimEnvelope>>, size_min: usize) -> Census {
+    /// Computes the summary counts.
+    pub fn census(&self, driver: &Driver<Node<impl SimEnvelope>>) -> Census {
         let mut census = Census::default();
         for (node, _) in driver.hosts() {
             census.alive += 1;
@@ -270,7 +268,6 @@ impl<'a> Hierarchy<'a> {
             let view = role.view;
             if self.linked.contains(&view.cluster) {
                 census.height = census.height.max(view.level);
-                census.wrong_size += usize::from(!self.fits(view, size_min));
             }
             if view.level == 1 {
                 census.clusters += 1;

@@ -200,7 +200,7 @@ fn contacts() -> usize {
     3
 }
 
-fn one() -> usize {
+pub(crate) fn one() -> usize {
     1
 }
 

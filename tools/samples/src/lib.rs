@@ -10,6 +10,9 @@ pub mod kv;
 pub mod lowloss;
 pub mod ticker;
 
+use std::io::{IsTerminal, Write, stdout};
+
+use anyhow::Context;
 use opus_ipc::{
     client::{Attachment, CallError, Client},
     message::{AppAttach, As},
@@ -25,4 +28,12 @@ pub async fn attach(client: &Client, app: &str, role: As) -> Result<Attachment, 
         resume: None,
     };
     client.attach(params).await
+}
+
+/// Prints a line, escaped for a terminal and unchanged for a pipe.
+pub fn print_line(line: &str) -> anyhow::Result<()> {
+    let escaped = opus_text::terminal::lines(line);
+    let is_shown = stdout().is_terminal();
+    let line = if is_shown { &escaped } else { line };
+    writeln!(stdout(), "{line}").context("standard output is closed")
 }

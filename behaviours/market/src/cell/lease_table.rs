@@ -416,16 +416,9 @@ impl Tenant {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Cell, Region};
+    use crate::{Cell, id::bidder};
 
     const NOTICE: Duration = Duration::from_secs(2);
-
-    fn bidder(app: u64) -> Bidder {
-        Bidder {
-            region: Region::default(),
-            app: OverlayId(app),
-        }
-    }
 
     fn table(slots: u32) -> LeaseTable {
         let mut table = LeaseTable::default();

@@ -97,6 +97,7 @@ mod tests {
     use serde::{Deserialize, Serialize};
 
     use super::*;
+    use crate::tests::messages::framed;
 
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
     struct Text(String);
@@ -105,11 +106,6 @@ mod tests {
         fn check(&mut self) -> Result<(), Malformed> {
             Ok(())
         }
-    }
-
-    fn framed(body: &[u8]) -> Vec<u8> {
-        let length = u32::try_from(body.len()).unwrap();
-        [&length.to_be_bytes(), body].concat()
     }
 
     #[test]

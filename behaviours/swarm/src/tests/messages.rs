@@ -192,7 +192,7 @@ async fn disconnects_after_five_failed_reopenings() {
     assert_eq!(node.stats().await.broken, 6);
 }
 
-fn framed(body: &[u8]) -> Vec<u8> {
+pub(crate) fn framed(body: &[u8]) -> Vec<u8> {
     let length = u32::try_from(body.len()).unwrap();
     [&length.to_be_bytes(), body].concat()
 }

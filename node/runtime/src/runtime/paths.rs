@@ -16,6 +16,7 @@ use libp2p::{
 };
 use opus_core::{Bucket, Contact, NodeId, OverlayId, Time};
 use opus_swarm::{
+    frames::is_quic,
     meter::Direction,
     peer_id,
     streams::{self, Inbound, Requested},
@@ -441,8 +442,4 @@ fn carrier_of(end: &ConnectedPoint) -> Carrier {
     } else {
         Carrier::Tcp
     }
-}
-
-fn is_quic(address: &Multiaddr) -> bool {
-    address.iter().any(|part| part == Protocol::QuicV1)
 }

@@ -148,7 +148,7 @@ impl Monitor {
         regions: &Regions,
     ) {
         let size_min = Config::default().size_min;
-        let census = hierarchy.census(driver, size_min);
+        let census = hierarchy.census(driver);
         self.out.fence_violations += hierarchy.doubles.len() as u64;
         let all_started = second as f64 >= self.scenario.start_s;
         let all_covered = census.covered == census.alive && census.alive > 0;

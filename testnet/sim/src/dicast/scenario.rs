@@ -61,7 +61,7 @@ pub struct DicastScenario {
     #[serde(default)]
     pub strangers: bool,
     /// Number of load-like keys. Only the first is checked.
-    #[serde(default = "one")]
+    #[serde(default = "crate::scenario::one")]
     pub keys: usize,
     /// Tolerance of these keys: the maximum half width of an aggregate. A load is about 1.
     #[serde(default = "eps")]
@@ -88,10 +88,6 @@ pub struct DicastScenario {
     pub restarts: Option<Restarts>,
     /// Labelled sites whose nodes must be co-located.
     pub sites: Option<Sites>,
-}
-
-const fn one() -> usize {
-    1
 }
 
 const fn eps() -> f32 {

@@ -172,7 +172,7 @@ pub(super) fn load_spec(eps: f32) -> KeySpec {
 }
 
 /// Samples a standard normal variable (Box-Muller).
-fn normal(rng: &mut Rng) -> f64 {
+pub(crate) fn normal(rng: &mut Rng) -> f64 {
     let (u, v): (f64, f64) = (rng.random_range(1e-12..1.0), rng.random_range(0.0..1.0));
     libm::sqrt(-2.0 * libm::log(u)) * libm::cos(std::f64::consts::TAU * v)
 }

@@ -27,6 +27,7 @@ use rand::RngExt;
 
 use super::{ledgers::Ledgers, optimum::LeaseSnapshot};
 use crate::{
+    dicast::workload::normal,
     driver::{Driver, DriverOptions, id_of},
     threads::Threads,
 };
@@ -333,10 +334,4 @@ fn agents(driver: &Driver<MarketNode>) -> BTreeMap<usize, usize> {
     agents
         .map(|(node, cluster, _)| (node, latest[&cluster.id].1))
         .collect()
-}
-
-/// Samples a standard normal variable (Box-Muller).
-fn normal(rng: &mut Rng) -> f64 {
-    let (u, v): (f64, f64) = (rng.random_range(1e-12..1.0), rng.random_range(0.0..1.0));
-    libm::sqrt(-2.0 * libm::log(u)) * libm::cos(std::f64::consts::TAU * v)
 }

@@ -112,7 +112,7 @@ impl Invariants {
 /// Checks that the hierarchy has recovered.
 pub(super) fn check_hierarchy(network: &WholeNetwork<'_>) -> Option<Breach> {
     let hierarchy = Hierarchy::of(&network.driver);
-    let census = hierarchy.census(&network.driver, network.config.dicast.size_min);
+    let census = hierarchy.census(&network.driver);
     let is_whole = hierarchy.roots == 1 && census.covered == census.alive;
     (!is_whole || census.dead_members > 0).then(|| {
         let evidence = format!("{} roots, {census:?}", hierarchy.roots);

@@ -79,10 +79,9 @@ impl<'a> WholeRun<'a> {
             breaches.push(Breach::new(it.sentence, it.at, it.node, it.got.clone()));
         }
         breaches.sort_by_key(|breach| breach.at);
-        let size_min = self.network.config.dicast.size_min;
         let outcome = WholeOutcome {
             nodes: plan.nodes.len(),
-            height: Hierarchy::of(driver).census(driver, size_min).height,
+            height: Hierarchy::of(driver).census(driver).height,
             faults: plan.schedule.len(),
             recovered_s: recovered.ok().flatten().map(|after| after.as_secs()),
             longest_wait_ms: agents

@@ -1,13 +1,16 @@
 //! The key-value store's command line. `kv serve` runs a replica, and `kv get` and `kv put` are
 //! clients that find one through their node.
 
-use std::{io::Write, path::PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 use clap::{Parser, Subcommand};
 use data_encoding::HEXLOWER;
 use opus_ipc::{client::Client, message::RouteResolve};
-use opus_samples::kv::serve::{self, Options};
+use opus_samples::{
+    kv::serve::{self, Options},
+    print_line,
+};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},
@@ -118,12 +121,4 @@ async fn ask(client: &Client, app: String, line: &str) -> anyhow::Result<String>
         }
     }
     bail!("no up-to-date replica is reachable")
-}
-
-fn print_line(line: &str) -> anyhow::Result<()> {
-    // A pipe gets the value as it was stored.
-    let is_shown = std::io::IsTerminal::is_terminal(&std::io::stdout());
-    let escaped = is_shown.then(|| opus_text::terminal::lines(line));
-    let line = escaped.as_deref().unwrap_or(line);
-    writeln!(std::io::stdout(), "{line}").context("standard output is closed")
 }

@@ -13,7 +13,10 @@ use opus_ipc::{
     message::As,
     seal::SharedKey,
 };
-use opus_samples::lowloss::{self, Beat, Stream, Tally};
+use opus_samples::{
+    lowloss::{self, Beat, Stream, Tally},
+    print_line,
+};
 
 #[derive(Parser)]
 #[command(
@@ -125,9 +128,4 @@ fn line(tally: &Tally) -> String {
         tally.due,
         percent(tally.predicted.map(f64::from))
     )
-}
-
-fn print_line(line: &str) -> anyhow::Result<()> {
-    use std::io::Write;
-    writeln!(std::io::stdout(), "{line}").context("standard output is closed")
 }

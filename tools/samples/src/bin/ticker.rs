@@ -2,11 +2,13 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use anyhow::Context;
 use clap::{Parser, Subcommand};
 use opus_core::Seed;
 use opus_ipc::{client::Client, message::As};
-use opus_samples::ticker::{self, Market};
+use opus_samples::{
+    print_line,
+    ticker::{self, Market},
+};
 
 #[derive(Parser)]
 #[command(version, about = "Publish or follow prices over Opus")]
@@ -82,9 +84,4 @@ async fn main() -> anyhow::Result<()> {
             Ok(())
         }
     }
-}
-
-fn print_line(line: &str) -> anyhow::Result<()> {
-    use std::io::Write;
-    writeln!(std::io::stdout(), "{line}").context("standard output is closed")
 }

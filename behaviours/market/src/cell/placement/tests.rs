@@ -1,16 +1,9 @@
 //! Tests of supply and of the placement of tenants.
 
-use opus_core::{OverlayId, pack::Few};
+use opus_core::pack::Few;
 
 use super::{super::wire::Demand, *};
-use crate::Region;
-
-pub(super) fn bidder(app: u64) -> Bidder {
-    Bidder {
-        region: Region::default(),
-        app: OverlayId(app),
-    }
-}
+pub(super) use crate::id::bidder;
 
 /// Creates nodes with the given slots, all from a cell of `size` nodes.
 fn placement(slots: &[u32], size: u32) -> Placement {

@@ -1,17 +1,10 @@
 //! Tests of holdings, prices and the choice of holders for a bid.
 
-use opus_core::{OverlayId, pack::Few};
+use opus_core::pack::Few;
 use proptest::prelude::*;
 
 use super::*;
-use crate::Region;
-
-fn bidder(app: u64) -> Bidder {
-    Bidder {
-        region: Region::default(),
-        app: OverlayId(app),
-    }
-}
+use crate::id::bidder;
 
 fn exit(app: u64, price: i64, liked: &[(Cell, Money)]) -> ReleaseOffer {
     ReleaseOffer {
