@@ -26,6 +26,8 @@ const BURST_BYTES_MIN: u64 = 256 << 10;
 const PAUSE: Duration = Duration::from_millis(300);
 /// Largest frame on the wire. A sample may exceed the pace by this much.
 const FRAME_BYTES: u64 = 70_000;
+/// Below this many bytes per second, a few late reports of 32 KiB are a fifth of a sample.
+const COARSE_RATE: u64 = 512 << 10;
 /// The slowest line that is expected, bytes per second.
 pub(super) const LINE_MIN: u64 = 100_000;
 /// Loose samples in a row that it takes to lower the estimate by less than half.
@@ -125,6 +127,8 @@ struct RateSample {
     since: Option<Time>,
     /// Whether nothing was in flight at its start.
     is_burst: bool,
+    /// Bytes and duration of the sample that this one continues.
+    previous: (u64, Duration),
     bytes: u64,
     reports: u32,
     backlogged: u32,
@@ -246,9 +250,17 @@ impl Estimator {
             _ => return,
         };
         let sample = std::mem::take(sample);
-        self.sample.since = drained.is_none().then_some(now);
+        if drained.is_none() {
+            self.sample.since = Some(now);
+            self.sample.previous = (sample.bytes, time);
+        }
         let evidence = self.judge(now, &sample, time, &seen);
-        let carried = rate(sample.bytes, time) + seen.other_rate;
+        let mut carried = rate(sample.bytes, time) + seen.other_rate;
+        if carried < COARSE_RATE {
+            // Late reports move bytes into the next sample, so only the mean of both proves a rise.
+            let mean = rate(sample.previous.0 + sample.bytes, sample.previous.1 + time);
+            carried = carried.min(self.estimate.bytes_per_s.max(mean + seen.other_rate));
+        }
         if evidence == Evidence::LowerBound {
             self.conclude(now, carried, evidence);
         } else if evidence < Evidence::Certain || sample.is_burst || sample.idle > time / 10 {

@@ -254,6 +254,17 @@ fn full_line_is_measured_within_10_s() {
 }
 
 #[test]
+fn late_reports_do_not_inflate_the_estimate() {
+    let mut bed = Bed::new(3.0, 1.6, 4, 2);
+    bed.run(10);
+    for one_way_ms in [1, 150].repeat(10) {
+        bed.one_way = Duration::from_millis(one_way_ms);
+        bed.run(1);
+        bed.assert_measured();
+    }
+}
+
+#[test]
 fn line_with_room_gives_a_lower_bound_and_no_pace() {
     let mut bed = Bed::new(20.0, 3.0, 2, 40);
     bed.run(10);
