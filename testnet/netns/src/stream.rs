@@ -87,12 +87,17 @@ impl Bed {
 impl Stream {
     /// Sends lines for `seconds`.
     pub(crate) async fn send(&mut self, seconds: u32) -> anyhow::Result<()> {
+        self.send_at(1, seconds).await
+    }
+
+    /// The same at `speed` times the usual rate.
+    pub(crate) async fn send_at(&mut self, speed: u32, seconds: u32) -> anyhow::Result<()> {
         let mut line = vec![b'x'; LINE_BYTES - 1];
         line.push(b'\n');
-        let mut ticks = interval(LINE_INTERVAL);
+        let mut ticks = interval(LINE_INTERVAL / speed);
         // On a busy machine the stream becomes slower, not bursty.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        for _ in 0..u128::from(seconds) * 1_000 / LINE_INTERVAL.as_millis() {
+        for _ in 0..u128::from(speed * seconds) * 1_000 / LINE_INTERVAL.as_millis() {
             ticks.tick().await;
             let written = self.input.write_all(&line).await;
             written.context("the publisher has ended")?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use opus_harness::scaled;
+use opus_harness::{poll_for, scaled};
 use opus_ipc::message::{NodeDoctor, OverlayShow, UplinkStatus};
 use tokio::time::Instant;
 
@@ -23,7 +23,9 @@ pub(super) async fn weak_source(bed: &mut Bed, limit: Duration) -> anyhow::Resul
             "the source has {:?}",
             uplink(bed, "p1").await?
         );
-        stream.send(1).await?;
+        // Children can move by chance before the line was full. One copy must then fill it.
+        let is_spared = begun.elapsed() > limit / 2 && children("p1").await? == 1;
+        stream.send_at(if is_spared { 3 } else { 1 }, 1).await?;
     }
     let took = begun.elapsed();
     stream.send(3).await?;
@@ -31,17 +33,14 @@ pub(super) async fn weak_source(bed: &mut Bed, limit: Duration) -> anyhow::Resul
     stream.count_anew()?;
     stream.send(6).await?;
     ensure_received(bed, &stream, 0.99).await?;
+    let kbit_per_s = uplink(bed, "p1").await?.bits_per_s / 1_000;
+    bed.note(format!("estimate {kbit_per_s} kbit/s"));
     bed.stop("p1").await?;
     bed.start("p1", Start::default()).await?;
-    let begun = Instant::now();
-    while !is_measured(bed, "p1", 3_000).await? {
-        ensure!(
-            begun.elapsed() < scaled(limit),
-            "the source has forgotten its line"
-        );
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
-    Ok(took)
+    let restored = poll_for(scaled(limit), async || {
+        is_measured(bed, "p1", 3_000).await.ok()?.then_some(took)
+    });
+    restored.await.context("wrong estimate after a restart")
 }
 
 /// The line of the source's only child shrinks below the stream's rate. Returns the time until that
