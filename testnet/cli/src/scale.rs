@@ -4,9 +4,8 @@
 //! uses virtual time, so the wall time is the CPU time of all nodes on one core.
 //!
 //! Resident memory depends on the peak number of connections, which occurs while all nodes look for
-//! a parent. Each connection end holds 16 kB of Noise buffers, 5.6 kB of protocol handlers and 5 kB
-//! for libp2p's task. The lab closes unused connections after 1 s, because an idle timeout of 60 s
-//! would double their number.
+//! a parent. Each connection end holds 21 kB of Noise buffers and 7 kB of protocol handlers. The
+//! lab closes unused connections after 1 s, because a timeout of 60 s would double their number.
 
 use std::{io::Write, process::ExitCode, time::Duration};
 
