@@ -256,8 +256,8 @@ impl Estimator {
         }
         let evidence = self.judge(now, &sample, time, &seen);
         let mut carried = rate(sample.bytes, time) + seen.other_rate;
-        if carried < COARSE_RATE {
-            // Late reports move bytes into the next sample, so only the mean of both proves a rise.
+        if carried < COARSE_RATE && sample.backlogged * 4 >= sample.reports {
+            // A backlog delays reports into the next sample. Only the mean of both proves a rise.
             let mean = rate(sample.previous.0 + sample.bytes, sample.previous.1 + time);
             carried = carried.min(self.estimate.bytes_per_s.max(mean + seen.other_rate));
         }
