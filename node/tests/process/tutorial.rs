@@ -12,7 +12,7 @@ const BUILD_LINES: [&str; 4] = [
     "tar xf opus-0.1.0-x86_64-linux.tar.gz && \
      export PATH=\"$PWD/opus-0.1.0-x86_64-linux/bin:$PATH\"",
     "cargo install --locked --git \"file://$PWD\" opus-node opus-apphost opus-live",
-    "cargo run --bin opus-demo",
+    "cargo run --profile demo --bin opus-demo",
     "cargo test --workspace",
 ];
 
