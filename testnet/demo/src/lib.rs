@@ -194,7 +194,10 @@ impl DemoRun<'_> {
         let site_size = nodes.div_ceil(NODES_PER_FAILURE);
         let lost = self.network.site(busiest, &spared, site_size);
         let (at, crowded) = (Instant::now(), website.counts.now());
-        self.network.kill_site(&lost).await;
+        for &node in &lost {
+            self.network.lab.kill(node).await;
+            website.hosts[node].abort();
+        }
         let orphans = report::orphans(&before, &lost).len();
         self.say.step(&format!(
             "site failure: {} killed; {orphans} nodes lost their parent",

@@ -118,13 +118,6 @@ impl DemoNetwork {
         let (lab, members) = (&self.lab, self.lab.running().count());
         lab.converged(app, members, SLACK_MS, CONVERGE_LIMIT).await
     }
-
-    /// Kills all nodes of a site at once, like a power failure.
-    pub(super) async fn kill_site(&mut self, site: &[usize]) {
-        for &node in site {
-            self.lab.kill(node).await;
-        }
-    }
 }
 
 /// A running publisher.

@@ -28,7 +28,7 @@ use opus_runtime::{Handle, Subscription};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-    task::JoinSet,
+    task::{AbortHandle, JoinSet},
     time::{Instant, sleep, sleep_until, timeout},
 };
 
@@ -75,6 +75,8 @@ pub(super) struct Website {
     pub(super) counts: Arc<Counts>,
     /// Requests per second at each node.
     rates: Vec<Arc<AtomicU32>>,
+    /// The task that serves the website at each node.
+    pub(super) hosts: Vec<AbortHandle>,
     _tasks: JoinSet<()>,
 }
 
@@ -96,6 +98,7 @@ impl Website {
         let counts = Arc::new(Counts::default());
         let mut tasks = JoinSet::new();
         let mut rates = Vec::new();
+        let mut hosts = Vec::new();
         for node in 0..lab.len() {
             let trip = |to| (lab.id(to), lab.config().topology.rtt_us(node, to));
             let site = WebNode {
@@ -111,12 +114,13 @@ impl Website {
             };
             site.handle.order(|core| core.set_program_policy(policy));
             rates.push(Arc::new(AtomicU32::new(rate)));
-            tasks.spawn(site.clone().host());
+            hosts.push(tasks.spawn(site.clone().host()));
             tasks.spawn(site.visit(Arc::clone(&rates[node]), Arc::clone(&counts)));
         }
         Ok(Self {
             counts,
             rates,
+            hosts,
             _tasks: tasks,
         })
     }
@@ -189,10 +193,10 @@ impl WebNode {
             manifest: held.manifest,
             app: held.app,
             node: PeerName(self.handle.me()).to_string(),
-            client: None,
+            client: Some(self.client.clone()),
         };
         let released = async {
-            while self.is_running().await && watch.borrow().contains_key(&self.overlay) {
+            while watch.borrow().contains_key(&self.overlay) {
                 sleep(SECOND / 5).await;
             }
         };
