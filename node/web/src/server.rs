@@ -77,7 +77,7 @@ pub struct WebReplica {
     pub app: String,
     /// The node's peer id.
     pub node: String,
-    /// The connection to the node. Without one, the replica neither reports nor updates.
+    /// The connection to the node, for reports, updates and pieces that have not arrived yet.
     pub client: Option<Client>,
 }
 

@@ -195,8 +195,8 @@ impl DemoRun<'_> {
         let lost = self.network.site(busiest, &spared, site_size);
         let (at, crowded) = (Instant::now(), website.counts.now());
         for &node in &lost {
-            self.network.lab.kill(node).await;
             website.hosts[node].abort();
+            self.network.lab.kill(node).await;
         }
         let orphans = report::orphans(&before, &lost).len();
         self.say.step(&format!(
