@@ -160,10 +160,9 @@ impl DemoRun<'_> {
     async fn run(mut self) -> anyhow::Result<DemoResult> {
         let nodes = usize::from(self.args.nodes);
         let apps = self.deploy().await?;
-        let name = apps[0].app.to_string();
         let lab = &self.network.lab;
         let source = lab.attach(0, &apps[0], As::Source).await?;
-        let followers = self.network.follow_everywhere(&name).await?;
+        let followers = self.network.follow_everywhere(&apps[0]).await?;
         let (far, ends) = (nodes - 1, self.compete(&apps));
         opus_lab::joined(&source, nodes - 1).await?;
         self.say
@@ -191,8 +190,7 @@ impl DemoRun<'_> {
         let spared = [0, ends.0, ends.1, far];
         let busiest = before.busiest_inner(&spared);
         let busiest = busiest.context("the tree has no inner node to kill; increase --nodes")?;
-        let site_size = nodes.div_ceil(NODES_PER_FAILURE);
-        let lost = self.network.site(busiest, &spared, site_size);
+        let lost = self.network.site(busiest, &spared);
         let (at, crowded) = (Instant::now(), website.counts.now());
         for &node in &lost {
             website.hosts[node].abort();

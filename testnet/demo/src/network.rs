@@ -19,7 +19,7 @@ use opus_samples::{
 };
 use tokio::task::JoinHandle;
 
-use super::followers::Followers;
+use super::{NODES_PER_FAILURE, followers::Followers};
 
 /// Side length of the emulated world in milliseconds of RTT, about the width of an ocean.
 const WORLD_MS: f64 = 90.0;
@@ -65,11 +65,11 @@ impl DemoNetwork {
         nodes
     }
 
-    /// Returns the `count` nodes nearest to `node` that are not `spared`.
-    pub(super) fn site(&self, node: usize, spared: &[usize], count: usize) -> Vec<usize> {
+    /// Returns the site that fails: the nodes nearest to `node` that are not `spared`.
+    pub(super) fn site(&self, node: usize, spared: &[usize]) -> Vec<usize> {
         let mut site = self.nearest(node, self.lab.len());
         site.retain(|node| !spared.contains(node));
-        site.truncate(count);
+        site.truncate(self.lab.len().div_ceil(NODES_PER_FAILURE));
         site
     }
 
@@ -104,11 +104,11 @@ impl DemoNetwork {
     }
 
     /// Starts a receiver on every node except n0. Each waits for the spec to reach its node.
-    pub(super) async fn follow_everywhere(&self, app: &str) -> anyhow::Result<Followers> {
+    pub(super) async fn follow_everywhere(&self, app: &App) -> anyhow::Result<Followers> {
         let mut followers = Followers::default();
         for node in 1..self.lab.len() {
             let client = self.lab.client(node).await?;
-            followers.start(node, client, app.to_owned());
+            followers.start(node, client, app.app.to_string());
         }
         Ok(followers)
     }
