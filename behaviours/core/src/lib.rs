@@ -40,7 +40,7 @@ pub use crate::{
     bucket::Bucket,
     cluster::{ClusterRef, LEVELS_MAX},
     codec::{Limits, Malformed, Wire},
-    contact::{Contact, Hint},
+    contact::{Contact, Hint, HomeRouter},
     flat::FlatMap,
     hybrid::HybridMap,
     id::{NodeId, OverlayId},

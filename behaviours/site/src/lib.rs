@@ -33,6 +33,7 @@
 //! | `policy`, `uplink` | the owner's limits, and the number of children that they allow |
 //! | [`lending`] | the inputs that follow from these limits, for the site manager and the market |
 //! | [`help`] | public nodes that forward between members behind routers |
+//! | [`circuits`] | the members and circuits that a relay takes, and the pace of hole punches |
 //! | [`cell`] | introductions between nearby members of an overlay |
 //! | `measurements` | requests to the probe, and liveness checks of suspected peers |
 //! | [`summary`], [`keys`] | built-in and program-defined dicast keys |
@@ -59,6 +60,7 @@
 pub mod access;
 mod apps;
 pub mod cell;
+pub mod circuits;
 mod command;
 mod config;
 mod ctx;
