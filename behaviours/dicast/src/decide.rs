@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, ops::Range, time::Duration};
 
-use opus_core::{Contact, NodeId};
+use opus_core::{Contact, HomeRouter, NodeId};
 use opus_model::{OptionalPosition, Position};
 
 use crate::{
@@ -16,9 +16,9 @@ const FIT_SHARE: usize = 2;
 /// Rounds of 2-means. 8: with two centres over 48 points hardly anything moves after five.
 const ROUNDS: usize = 8;
 
-/// Ranks the candidates for an agent role, best first. The criteria in order: sufficient uptime, no
-/// label that may force a move, smallest mean distance to all members, smallest id. Source: Opus
-/// 3.3.
+/// Ranks the candidates for an agent role, best first. The criteria in order: fewest circuits,
+/// sufficient uptime, no label that may force a move, smallest mean distance to all members,
+/// smallest id. Source: Opus 3.3.
 ///
 /// `may` excludes entries such as the current agent. If any remaining member is fit, only fit
 /// members are returned.
@@ -40,12 +40,25 @@ pub(crate) fn rank(
             let proven = u64::from(entry.status.up_s) >= proven.as_secs();
             let goes = !own && entry.flags().label.is_some();
             let mean_us = sum_us / roster.len() as u64;
-            let key = (Reverse(proven), goes, mean_us, entry.id());
+            let key = (
+                circuit_rank(entry),
+                Reverse(proven),
+                goes,
+                mean_us,
+                entry.id(),
+            );
             (key, slot)
         })
         .collect();
     ranked.sort_unstable();
     ranked.into_iter().map(|(_, slot)| slot).collect()
+}
+
+/// Orders members that cannot be dialled by the circuits that they would need as agents. One whose
+/// hint names no router may have no relay at all.
+fn circuit_rank(entry: &MemberEntry) -> (bool, Option<HomeRouter>) {
+    let router = entry.contact.hint.router();
+    (router.is_none(), router)
 }
 
 /// Returns the deputies in order of succession. The previous deputies `before` keep their order
@@ -68,7 +81,11 @@ pub(crate) fn deputies(
         let entry = roster.get(slot);
         entry.is_some_and(|entry| u64::from(entry.status.up_s) >= proven.as_secs())
     };
-    let better = is_more_central(roster, best, first) || is_proven(best) && !is_proven(first);
+    let has_fewer_circuits =
+        roster.get(best).map(circuit_rank) < roster.get(first).map(circuit_rank);
+    let better = has_fewer_circuits
+        || is_more_central(roster, best, first)
+        || is_proven(best) && !is_proven(first);
     if better {
         deputies.retain(|&slot| slot != best);
         deputies.insert(0, best);

@@ -3,7 +3,7 @@
 //! Each request carries its purpose. When it ends, the purpose returns to the machine, which passes
 //! the result to the right part.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use opus_core::{Contact, FlatMap, LEVELS_MAX, NodeId, Time};
 use opus_model::OptionalPosition;
@@ -333,9 +333,17 @@ impl Requests {
         &mut self,
         ctx: &mut Ctx,
         now: Time,
-        targets: Vec<Contact>,
+        mut targets: Vec<Contact>,
         purpose: MeasurementPurpose,
     ) {
+        // A home is not worth a circuit, so its coordinate must do.
+        targets.retain(|target| !target.is_behind_router());
+        let wait = if targets.is_empty() {
+            Duration::ZERO
+        } else {
+            config::MEASURE_TIMEOUT
+        };
+
         if self.measurements.len() >= REQUESTS_MAX
             && let Some((id, _)) = self.measurements.pop_first()
         {
@@ -348,9 +356,10 @@ impl Requests {
             rtts: Vec::new(),
         };
         self.measurements.insert(id, measurement);
-        ctx.timers
-            .set(Timer::Measure(id), now + config::MEASURE_TIMEOUT);
-        ctx.emit(Event::Measure { id, targets });
+        ctx.timers.set(Timer::Measure(id), now + wait);
+        if !targets.is_empty() {
+            ctx.emit(Event::Measure { id, targets });
+        }
     }
 
     /// Returns an unused request number. It need not be secret, because replies count only from the

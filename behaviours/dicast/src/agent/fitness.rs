@@ -6,6 +6,9 @@
 //! An unreachable agent transfers its role to the first fit deputy as soon as that deputy has sent
 //! a heartbeat.
 //!
+//! A full cluster with one fit member sends a few homes off, with one of them as their agent. It
+//! chooses homes that can punch holes to each other, so that they need few circuits.
+//!
 //! A new agent cannot dial its unfit members either, so they find it: a member that cannot replace
 //! its silent agent asks the deputies once per heartbeat which of them has the role.
 
@@ -65,7 +68,10 @@ pub(super) fn resigns(ctx: &Ctx, level: u8) -> bool {
 /// Whether the first deputy at `level` may replace this node. An unfit deputy may not replace a
 /// fit agent.
 pub(super) fn may_transfer(ctx: &Ctx, level: u8) -> bool {
-    has_fit_deputy(ctx, level) || !ctx.is_fit()
+    // A busy public node would still relay the heartbeats to a home.
+    let needs_circuits = ctx.me.reachable
+        && first_deputy(ctx, level).is_some_and(|(_, deputy)| deputy.contact.is_behind_router());
+    has_fit_deputy(ctx, level) || !(ctx.is_fit() || needs_circuits)
 }
 
 /// Whether this node may replace the agent of its cluster at `level`.
@@ -118,17 +124,47 @@ pub(super) fn may_split(ctx: &Ctx, level: u8) -> bool {
     let connected = role
         .reachability
         .is_some_and(|(_, reached)| reached >= REACHED_MIN);
-    !has_one_fit_member(&role.view.roster) || connected
+    !has_one_fit_member(&role.view.roster) || connected || homes_to_split_off(ctx, level).is_some()
+}
+
+/// The homes that leave the cluster at `level`, if it is full and this node is its only public one.
+pub(super) fn homes_to_split_off(ctx: &Ctx, level: u8) -> Option<Vec<u8>> {
+    let roster = &ctx.tree.roles.get(&level)?.view.roster;
+    if !ctx.me.reachable || !is_nearly_full(roster) || has_fit_member(roster, [ctx.id(); 2]) {
+        return None;
+    }
+
+    let mut homes: Vec<(u8, &MemberEntry)> = roster
+        .iter()
+        .filter(|(_, entry)| entry.contact.is_behind_router() && entry.flags().label.is_none())
+        .collect();
+    let far = homes
+        .iter()
+        .map(|(_, entry)| entry.place)
+        .max_by_key(|place| place.estimate_us(ctx.me.place))?;
+    homes.sort_by_key(|(_, entry)| (entry.contact.hint.router(), entry.place.estimate_us(far)));
+
+    // An agent at home should have few members, but must not merge again when some of them stop.
+    let count = ctx.config.size_min + ctx.config.size_min / 4;
+    Some(homes.get(..count)?.iter().map(|&(slot, _)| slot).collect())
+}
+
+fn is_nearly_full(roster: &Roster) -> bool {
+    roster.len() + 2 * KEPT_FOR_FIT >= SLOTS_MAX
 }
 
 /// Asks some members of a full cluster with one fit member to ping the first deputy. The
 /// cluster splits only if they reach it, through relays or in a local network.
 pub(super) fn test_reachability(ctx: &mut Ctx, requests: &mut Requests, now: Time, level: u8) {
+    if homes_to_split_off(ctx, level).is_some() {
+        return;
+    }
+
     let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
     let roster = &role.view.roster;
-    let full = roster.len() + 2 * KEPT_FOR_FIT >= SLOTS_MAX && has_one_fit_member(roster);
+    let full = is_nearly_full(roster) && has_one_fit_member(roster);
     let recent = role
         .reachability
         .is_some_and(|(at, _)| now.since(at) < REACHABILITY_INTERVAL);

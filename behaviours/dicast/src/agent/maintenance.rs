@@ -90,11 +90,12 @@ fn has_better_deputy(ctx: &Ctx, now: Time, level: u8) -> bool {
     let (Some(first), Some(ours)) = (first, view.roster.find(ctx.id())) else {
         return false;
     };
-    // The agent of a higher cluster would pass the role on immediately.
+    // The agent of a higher cluster would pass the role on immediately, and all members would
+    // need a new circuit to a home.
     let busy = view
         .roster
         .get(first)
-        .is_some_and(|it| role.leads_above(it.id()));
+        .is_some_and(|deputy| role.leads_above(deputy.id()) || deputy.contact.is_behind_router());
     // Coordinates drift, so a role that was just transferred stays for longer.
     let wait = if role.transferred {
         ctx.config.relocation_interval

@@ -132,7 +132,8 @@ pub(super) fn divide(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, leve
         return;
     };
     let roster = &role.view.roster;
-    let away = leaving(roster, *poles, sides, size_min, me, ctx.me.place);
+    let away = super::fitness::homes_to_split_off(ctx, level)
+        .unwrap_or_else(|| leaving(roster, *poles, sides, size_min, me, ctx.me.place));
     split_off(ctx, relocation, now, level, away);
 }
 

@@ -195,7 +195,11 @@ impl Relocation {
             return;
         };
         let top = leaf.path.0.last().filter(|_| early && from_root);
-        let contacts: Vec<&Contact> = top.iter().flat_map(|top| top.contacts()).collect();
+        let contacts: Vec<&Contact> = top
+            .iter()
+            .flat_map(|top| top.contacts())
+            .filter(|contact| !contact.is_behind_router())
+            .collect();
         let (peer, at) = if contacts.is_empty() {
             (leaf.view.agent.clone(), 2)
         } else {

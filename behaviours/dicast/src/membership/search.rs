@@ -234,6 +234,7 @@ pub(crate) fn follow_redirect(
     if redirect.same || agents.len() == 1 {
         let chosen = ctx.rng.random_range(0..agents.len());
         agents.swap(0, chosen);
+        agents.sort_by_key(|(contact, _)| contact.is_behind_router());
         let peer = agents
             .into_iter()
             .map(|(contact, _)| (contact, redirect.level));

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use opus_core::{
-    Contact, Input, NodeId, Output, Seed, Time,
+    Contact, Hint, HomeRouter, Input, NodeId, Output, Seed, Time,
     pack::Few,
     testing::{Drained, feed, fire_until},
 };
@@ -300,4 +300,29 @@ fn search_asks_connected_peers_after_the_first_dead_seed() {
     joiner.handle(Input::Command(found(peer)));
     joiner.wait(Duration::from_millis(2_100));
     assert_eq!(joiner.asked, [peer]);
+}
+
+#[test]
+fn homes_that_keep_ports_lead_beside_one_public_node() {
+    let mut world = unstarted(120, &[0], 290);
+    for home in 1..120 {
+        let router = if home % 3 == 0 {
+            HomeRouter::ChangesPorts
+        } else {
+            HomeRouter::KeepsPorts
+        };
+        world
+            .net
+            .command(World::id(home), Command::Hint(Hint::behind(router)));
+    }
+
+    let mut world = world.run_from_start(30);
+    world.run(30);
+
+    assert_eq!(world.root(), World::id(0));
+    for home in 1..120 {
+        let (cell, path) = world.net.machine(World::id(home)).leaf().unwrap();
+        assert_eq!(path.len(), 1);
+        assert_ne!(cell.agent.hint.router(), Some(HomeRouter::ChangesPorts));
+    }
 }
