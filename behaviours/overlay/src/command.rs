@@ -65,6 +65,14 @@ pub enum Command {
         /// Initially `false`.
         lends: bool,
     },
+    /// Names this member's *guests*: members behind routers that have found no other parent. They
+    /// get child slots beyond [`Capacity::cap`], up to [`Capacity::keep`].
+    Guests {
+        /// The overlay.
+        overlay: OverlayId,
+        /// All present and expected guests.
+        guests: Vec<NodeId>,
+    },
     /// Changes how many children this member feeds. Surplus children move to other parents.
     /// Directly before [`Command::Join`], it applies from the first offer on.
     Cap {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use opus_core::{NodeId, Time};
 
-use crate::wire::Message;
+use crate::{punches::Punches, wire::Message};
 
 /// Maximum number of messages that wait for one dial. Overflow: the newest is dropped.
 const WAITING_MAX: usize = 4;
@@ -16,6 +16,7 @@ pub(crate) struct Connections {
     /// Bounded by the driver's connection limit.
     connected: BTreeSet<NodeId>,
     held: BTreeMap<NodeId, Hold>,
+    pub(crate) punches: Punches,
 }
 
 #[derive(Debug)]
@@ -40,6 +41,7 @@ impl Connections {
             max,
             connected: BTreeSet::new(),
             held: BTreeMap::new(),
+            punches: Punches::new(),
         }
     }
 

@@ -26,7 +26,14 @@ impl<'a> Ctx<'a> {
 
     /// Requests a measurement on behalf of this overlay.
     pub(crate) fn measure(&mut self, contact: &Contact) {
-        self.local.measure(self.tree.overlay(), contact);
+        if !self.spares(contact.id) {
+            self.local.measure(self.tree.overlay(), contact);
+        }
+    }
+
+    /// Whether `peer` is a root that this member leaves alone.
+    pub(crate) fn spares(&self, peer: NodeId) -> bool {
+        peer == self.tree.root().id && self.tree.spares_root(self.local)
     }
 
     pub(crate) fn set_timer(&mut self, timer: fn(OverlayId) -> Timer, at: Time) {

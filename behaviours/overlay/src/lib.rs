@@ -98,6 +98,7 @@ mod local;
 mod machine;
 mod member;
 pub mod price;
+mod punches;
 mod reversal;
 mod rtt;
 mod schedule;

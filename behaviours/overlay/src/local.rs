@@ -13,6 +13,7 @@ use crate::{
     Config, Event, config,
     connections::{Connections, SendOutcome},
     price::LocalPrices,
+    punches::PunchPurpose,
     rtt::RttCache,
     wire::{Body, Message},
 };
@@ -146,6 +147,13 @@ impl Local {
 
     /// Requests a measurement of `contact`, unless one is in progress or has recently failed.
     pub(crate) fn measure(&mut self, requester: OverlayId, contact: &Contact) {
+        if self.may_reach(requester, contact, PunchPurpose::Explore) {
+            self.measure_granted(requester, contact);
+        }
+    }
+
+    /// Like [`Self::measure`], after [`Self::may_reach`] has agreed.
+    pub(crate) fn measure_granted(&mut self, requester: OverlayId, contact: &Contact) {
         let wanted = self.probes.targets.len() < TARGETS_MAX
             && contact.id != self.id
             && self.rtts.begin_request(self.now, contact.id, requester);
@@ -155,10 +163,37 @@ impl Local {
         }
     }
 
+    /// Whether a message to `contact` would take a circuit and a hole punch first.
+    pub(crate) fn needs_punch(&self, contact: &Contact) -> bool {
+        contact.is_behind_router() && !self.connections.connected(contact.id)
+    }
+
+    /// Whether `contact` may be dialled now. A punch that this takes counts as begun.
+    pub(crate) fn may_reach(
+        &mut self,
+        requester: OverlayId,
+        contact: &Contact,
+        purpose: PunchPurpose,
+    ) -> bool {
+        if !self.needs_punch(contact) {
+            return true;
+        }
+
+        let is_granted = self
+            .connections
+            .punches
+            .begin(self.now, requester, contact, purpose);
+        if is_granted {
+            self.rtts.mark_reachable(contact.id);
+        }
+        is_granted
+    }
+
     /// Like [`Self::measure`], but bypasses cached results. The minimum of several measurements is
     /// closer to the true RTT.
     pub(crate) fn measure_again(&mut self, requester: OverlayId, contact: &Contact) {
         if self.probes.repeats.len() < TARGETS_MAX
+            && self.may_reach(requester, contact, PunchPurpose::Explore)
             && self.rtts.begin_request(self.now, contact.id, requester)
         {
             self.probes.total = self.probes.total.wrapping_add(1);

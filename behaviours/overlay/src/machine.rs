@@ -98,6 +98,9 @@ impl Overlay {
                     member.on_slot_reserved(local, parent);
                 });
             }
+            Command::Guests { overlay, guests } => {
+                self.on_member(overlay, |member, _| member.set_guests(guests));
+            }
             Command::Lend { overlay, lends } => self.lend(overlay, lends),
             Command::Cap { overlay, capacity } => self.set_capacity(overlay, capacity),
             Command::Rate { overlay, rate } => {
@@ -334,6 +337,13 @@ impl Overlay {
     fn on_connected(&mut self, peer: NodeId) {
         self.local.on_connected(peer);
         self.on_members(|member, local| member.on_connected(local, peer));
+
+        let punches = &mut self.local.connections.punches;
+        if let Some(attempt) = punches.on_connected(self.local.now, peer) {
+            self.on_member(attempt.overlay, |member, local| {
+                member.on_punched(local, attempt.contact)
+            });
+        }
     }
 
     fn on_disconnected(&mut self, peer: NodeId) {

@@ -24,6 +24,7 @@ use crate::{
     ctx::Ctx,
     discovery::{Discovery, FRESH_TICKS},
     local::Timer,
+    punches::PunchPurpose,
     wire::{HINTS_MAX, Reason},
 };
 
@@ -45,6 +46,9 @@ const ROUNDS_FAST: u32 = 90;
 
 /// Failed rounds before [`Event::RootLost`].
 const ROUNDS_LOST: u32 = 3;
+
+/// Failed rounds before a member tries a root that it spares. A helper has taken it by then.
+const ROUNDS_SPARED: u32 = 4;
 
 /// An evicted member repeats its rounds this much faster than an orphan. Its parent is overloaded,
 /// and the slots that it needs often open within a few round trips.
@@ -152,12 +156,17 @@ impl ParentSearch {
             if !self.tried.insert(contact.id) || self.skips(cx, known, contact.id) {
                 continue;
             }
+            let overlay = cx.tree.overlay();
+            if !cx.local.may_reach(overlay, &contact, PunchPurpose::Search) {
+                continue;
+            }
+
             let (now, id) = (cx.local.now, contact.id);
             let skips_probe = self.is_urgent() && cx.local.connections.connected(id);
             if skips_probe || cx.local.rtt(id).is_some() || cx.local.rtts.unreachable(now, id) {
                 return Some(SearchStep::Offer(contact));
             }
-            cx.measure(&contact);
+            cx.local.measure_granted(overlay, &contact);
             self.measuring = Some(contact.clone());
             cx.set_timer(Timer::Search, now + config::MEASURE_TIMEOUT);
             return Some(SearchStep::Measuring(contact));
@@ -288,6 +297,7 @@ impl ParentSearch {
         is_related
             || is_unreachable
             || is_avoided
+            || (cx.spares(id) && self.round < ROUNDS_SPARED)
             || (is_leaf && id != tree.root().id && tree.parent().is_none())
     }
 
@@ -341,10 +351,15 @@ impl ParentSearch {
         }
 
         let overlay = cx.tree.overlay();
+        let rounds_lost = if cx.tree.spares_root(cx.local) {
+            ROUNDS_SPARED + 1
+        } else {
+            ROUNDS_LOST
+        };
         if hit_limit {
             // A member with a path to the root has answered, so the root is not lost.
             cx.local.event(Event::NoRoom { overlay });
-        } else if self.round == ROUNDS_LOST {
+        } else if self.round == rounds_lost {
             cx.local.event(Event::RootLost { overlay });
         }
     }

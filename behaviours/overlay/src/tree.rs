@@ -15,7 +15,7 @@ mod shape;
 mod shape_state;
 mod slots;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use opus_core::{Contact, NodeId, OverlayId, Time};
 use opus_model::Bearings;
@@ -92,6 +92,8 @@ struct ChildLimits {
     keep: u8,
     leaf: bool,
     exploration: Exploration,
+    /// See [`crate::Command::Guests`].
+    guests: BTreeSet<NodeId>,
     /// The time at which the number of children rose above `keep`.
     surplus_since: Option<Time>,
     /// The rate that the root announces.
@@ -127,6 +129,7 @@ impl TreeState {
                 keep: u8::MAX,
                 leaf: false,
                 exploration: Exploration::Full,
+                guests: BTreeSet::new(),
                 surplus_since: None,
                 rate: None,
             },
@@ -174,7 +177,7 @@ impl TreeState {
             self.invalidate_path();
         } else {
             self.direct_us = local.rtt(self.root.id);
-            if self.direct_us.is_none() {
+            if self.direct_us.is_none() && !self.spares_root(local) {
                 local.measure(self.overlay, &self.root);
             }
         }
@@ -343,6 +346,12 @@ impl TreeState {
 
     pub(crate) const fn members(&self) -> u32 {
         self.delivery.members
+    }
+
+    /// Whether this member leaves its root alone. If all homes of a town punched a hole to a root at
+    /// home, they would overwhelm it and its relay. The node connects the first members instead.
+    pub(crate) fn spares_root(&self, local: &Local) -> bool {
+        local.hint.router().is_some() && local.needs_punch(&self.root) && self.direct_us.is_none()
     }
 
     pub(crate) const fn feed(&self) -> &Feed {

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use crate::{header, signature::FrameKeys};
 
-/// Maximum children per overlay; `opus-overlay` also stops at 64. Overflow: the rest are
+/// Maximum children per overlay; `opus-overlay` also stops at 255. Overflow: the rest are
 /// ignored.
-pub(crate) const CHILDREN_MAX: usize = 64;
+pub(crate) const CHILDREN_MAX: usize = 255;
 /// Grace period in which the previous parent may still send.
 pub(crate) const GRACE: Duration = Duration::from_secs(2);
 /// Initial hop limit. 255 exceeds the height of any tree; deduplication stops loops.

@@ -35,7 +35,12 @@ impl Discovery {
         let partner = self.visits.take_due(cx).or_else(|| {
             let measured = ranked
                 .iter()
-                .filter(|it| it.measured && !self.is_leaf(cx.tree, it.id));
+                .filter(|it| it.measured && !self.is_leaf(cx.tree, it.id))
+                .filter(|entry| {
+                    !self
+                        .peer(entry.id)
+                        .is_some_and(|peer| cx.local.needs_punch(&peer.contact))
+                });
             let near: Vec<&Ranked> = measured.take(view_capacity(cx.tree)).collect();
             let at = cx.local.rng.random_range(0..near.len().max(1));
             near.get(at).map(|ranked| ranked.id)

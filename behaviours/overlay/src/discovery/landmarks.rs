@@ -9,6 +9,8 @@
 //! stays until the root finds it unreachable. Bearings from different sets remain comparable on the
 //! landmarks that they have in common.
 //!
+//! A member behind a router is no landmark, because all others would need a circuit to it.
+//!
 //! Each member visits its nearest landmarks, whose pools serve as directories of their areas.
 
 use std::time::Duration;
@@ -86,6 +88,7 @@ impl LandmarkChooser {
         }
         let is_eligible = |contact: &&Contact| {
             contact.id != local.id
+                && !contact.is_behind_router()
                 && !current.contains(contact.id)
                 && !local.rtts.unreachable(local.now, contact.id)
         };

@@ -98,7 +98,7 @@ impl Discovery {
 fn measure_ancestors(cx: &mut Ctx<'_>) {
     let is_due = is_root_sample_due(cx);
     let (local, tree) = (&mut *cx.local, &*cx.tree);
-    if !tree.is_root(local) {
+    if !tree.is_root(local) && !tree.spares_root(local) {
         match tree.direct_us() {
             Some(_) if is_due => local.measure_again(tree.overlay(), tree.root()),
             Some(_) => {}
@@ -107,7 +107,8 @@ fn measure_ancestors(cx: &mut Ctx<'_>) {
     }
     let parent = tree.parent().map(|parent| &parent.contact);
     for ancestor in tree.grandparent().into_iter().chain(parent) {
-        if local.rtt(ancestor.id).is_none() {
+        // All guests of a helper have the same grandparent.
+        if local.rtt(ancestor.id).is_none() && !local.needs_punch(ancestor) {
             local.measure(tree.overlay(), ancestor);
         }
     }

@@ -123,6 +123,17 @@ impl Member {
         self.drive_search(local, ParentSearch::advance);
     }
 
+    /// Takes up a member whose measurement has failed, because its hole was not yet punched.
+    pub(crate) fn on_punched(&mut self, local: &mut Local, contact: Contact) {
+        self.discovery.remember(local.now, &contact);
+        local.measure(self.tree.overlay(), &contact);
+        self.on_slot_reserved(local, contact);
+    }
+
+    pub(crate) fn set_guests(&mut self, guests: Vec<NodeId>) {
+        self.tree.set_guests(guests);
+    }
+
     /// Handles the node's report that `peer` has fallen silent, or is alive.
     pub(crate) fn on_liveness(&mut self, local: &mut Local, peer: NodeId, is_silent: bool) {
         let was_silent = self.failover.is_parent_silent(&self.tree);

@@ -12,10 +12,13 @@
 //! learnt the rate, so weak members can fill the extra slot too. The parent then drops an evicted
 //! child at once, and refers it to the orphan.
 //!
+//! **Guests** need no slot, only room in the uplink. When that is short, they leave last. Those
+//! that may have no other parent leave only beyond [`Capacity::keep`].
+//!
 //! **Free slots.** Children report whether their branch has a free slot. A refusal names those
 //! branches first, so that a search finds even the last slot of a tree.
 
-use opus_core::{Contact, NodeId};
+use opus_core::{Contact, HomeRouter, NodeId};
 
 use super::{Child, TreeState, admission};
 use crate::{
@@ -168,28 +171,46 @@ impl TreeState {
 
     /// The children beyond the capacity, the most dispensable first.
     fn surplus(&self) -> Vec<NodeId> {
-        let count = self
+        let limited = self.limited_cap().is_some();
+        let in_slots = self
+            .live_children()
+            .filter(|&(id, _)| limited || !self.is_guest(id));
+        let beyond_cap = in_slots.count().saturating_sub(self.limits.cap.into());
+        let beyond_keep = self
             .live_children()
             .count()
-            .saturating_sub(self.limits.cap.into());
-        if count == 0 {
+            .saturating_sub(self.limits.keep.into());
+        if beyond_cap == 0 && beyond_keep == 0 {
             return Vec::new();
         }
-        // Without limits of its own, a member keeps the helpers in its extra slots.
-        let limited = self.limited_cap().is_some();
-        let movable = self.live_children();
-        let movable = movable.filter(|(_, child)| limited || child.slots.cap.is_some());
-        let mut movable: Vec<(NodeId, &Child)> = movable.collect();
-        movable.sort_by_key(|(_, child)| {
+
+        let is_movable = |id: NodeId, child: &Child| {
+            if self.is_guest(id) {
+                limited && child.contact.hint.router() == Some(HomeRouter::KeepsPorts)
+            } else {
+                // Without limits of its own, a member keeps the helpers in its extra slots.
+                limited || child.slots.cap.is_some()
+            }
+        };
+        let mut children: Vec<(NodeId, &Child)> = self.live_children().collect();
+        children.sort_by_key(|&(id, child)| {
             let cap = child.slots.cap.unwrap_or(u8::MAX);
             (
+                !is_movable(id, child),
                 child.is_helper && cap > 0,
+                child.contact.hint.router(),
+                self.is_guest(id),
                 cap,
                 !child.evicted,
                 child.sums.covered,
             )
         });
-        movable.into_iter().take(count).map(|(id, _)| id).collect()
+
+        let movable = children
+            .iter()
+            .filter(|&&(id, child)| is_movable(id, child));
+        let count = beyond_cap.min(movable.count()).max(beyond_keep);
+        children.into_iter().take(count).map(|(id, _)| id).collect()
     }
 }
 

@@ -3,7 +3,7 @@
 //! An eighth of the slots is reserved for orphans and violators. A member that only wants a cheaper
 //! edge cannot use the reserve.
 
-use opus_core::{Contact, NodeId, Time};
+use opus_core::{Contact, HomeRouter, NodeId, Time};
 use opus_model::Position;
 
 use super::{
@@ -143,7 +143,7 @@ impl TreeState {
 
     /// Whether children occupy a part of the reserve.
     pub(crate) fn is_crowded(&self) -> bool {
-        !self.is_shaped() && self.children.len() > usize::from(self.limits.cap - self.reserve())
+        !self.is_shaped() && self.regular_children() > usize::from(self.limits.cap - self.reserve())
     }
 
     /// Number of free slots, with or without the reserve.
@@ -177,6 +177,7 @@ impl TreeState {
         match self.children.get(&from) {
             // An evicted child asks its own parent only to learn of siblings with a free slot.
             Some(child) => !(child.evicted || (offer.moving && child.is_live())),
+            None if self.is_guest(from) && offer.kind == OfferKind::Orphan => true,
             // Its claims would displace a child, which would at once displace it again.
             None if self.demotes(now, from) && !is_stranded => {
                 self.has_slot_for(offer, is_promised)
@@ -192,7 +193,7 @@ impl TreeState {
     /// distance. In a shaped tree, the branch with the highest free regular slot comes first.
     pub(crate) fn referrals(&self, refused: NodeId, position: Option<Position>) -> Vec<Contact> {
         let scarce = self.are_slots_scarce();
-        let mut children: Vec<((u8, bool, bool), u32, &Contact)> = self
+        let mut children: Vec<_> = self
             .live_children()
             .filter(|&(id, child)| id != refused && !child.is_dead_end())
             .map(|(_, child)| {
@@ -204,12 +205,14 @@ impl TreeState {
                     child.slots.free == 0,
                     scarce && !child.slots.free_in_branch,
                 );
-                (is_full, estimate_us, &child.contact)
+                let is_hard_to_reach =
+                    child.contact.hint.router() == Some(HomeRouter::ChangesPorts);
+                (is_hard_to_reach, is_full, estimate_us, &child.contact)
             })
             .collect();
         children.sort_unstable();
         let best = children.into_iter().take(HINTS_MAX);
-        best.map(|(_, _, contact)| contact.clone()).collect()
+        best.map(|(.., contact)| contact.clone()).collect()
     }
 
     /// Free slots as reported to other members. A member that is cut off from the root reports 0.
@@ -232,7 +235,23 @@ impl TreeState {
 
     pub(super) fn has_slot_for_helper(&self) -> bool {
         let cap = self.limits.cap;
-        self.children.len() < usize::from(cap) + usize::from(cap.div_ceil(HELPER_DIVISOR))
+        self.regular_children() < usize::from(cap) + usize::from(cap.div_ceil(HELPER_DIVISOR))
+    }
+
+    pub(crate) fn set_guests(&mut self, guests: Vec<NodeId>) {
+        self.limits.guests = guests.into_iter().take(u8::MAX.into()).collect();
+    }
+
+    pub(super) fn is_guest(&self, id: NodeId) -> bool {
+        self.limits.guests.contains(&id)
+    }
+
+    /// Number of children and reservations, without guests.
+    fn regular_children(&self) -> usize {
+        self.children
+            .keys()
+            .filter(|&&id| !self.is_guest(id))
+            .count()
     }
 
     fn reserve(&self) -> u8 {
