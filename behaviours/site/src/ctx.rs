@@ -44,11 +44,18 @@ pub(crate) struct Ctx {
     pub(crate) policy: Lending,
     /// `None` while no peer is beyond this node's line.
     pub(crate) line: Option<LineRate>,
-    /// The rate limit of each connected peer. Overflow: a further peer counts as not connected.
-    links: BoundedMap<NodeId, Bucket>,
+    links: ConnectedPeers,
     /// The reasons for keeping each dialled peer. Bounded by the parts that hold them.
     interests: BTreeMap<NodeId, BTreeSet<(OverlayId, Interest)>>,
     counters: Counters,
+}
+
+#[derive(Debug)]
+struct ConnectedPeers {
+    /// The rate limit of each peer. Overflow: a further peer counts as not connected.
+    allowances: BoundedMap<NodeId, Bucket>,
+    /// See [`crate::Command::Helpers`].
+    helpers: Vec<NodeId>,
 }
 
 /// The sources of ids, generations and epochs.
@@ -103,7 +110,10 @@ impl Ctx {
             attachments: Attachments::new(config::ATTACHMENTS_MAX),
             policy: Lending::default(),
             line: None,
-            links: BoundedMap::new(config::PEERS_MAX),
+            links: ConnectedPeers {
+                allowances: BoundedMap::new(config::PEERS_MAX),
+                helpers: Vec::new(),
+            },
             interests: BTreeMap::new(),
             counters: Counters {
                 boots,
@@ -158,17 +168,17 @@ impl Ctx {
     pub(crate) fn connect(&mut self, peer: NodeId) -> bool {
         let allowance = Bucket::new(config::MESSAGES_PER_S, config::MESSAGES_BURST);
         // A dial of a peer that is already connected also reports a connection.
-        !self.is_connected(peer) && self.links.insert(peer, allowance).is_ok()
+        !self.is_connected(peer) && self.links.allowances.insert(peer, allowance).is_ok()
     }
 
     pub(crate) fn disconnect(&mut self, peer: NodeId) {
-        self.links.remove(&peer);
+        self.links.allowances.remove(&peer);
     }
 
     /// Charges a message to its sender's rate limit. Returns whether to handle the message.
     pub(crate) fn admit(&mut self, now: Time, from: NodeId, message: &Message) -> bool {
         // Peers beyond `peers_max` are ignored without a penalty.
-        let Some(allowance) = self.links.get_mut(&from) else {
+        let Some(allowance) = self.links.allowances.get_mut(&from) else {
             return false;
         };
         let admitted = allowance.take_many(now, message.cost());
@@ -179,20 +189,33 @@ impl Ctx {
     }
 
     pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
-        self.links.contains_key(&peer)
+        self.links.allowances.contains_key(&peer)
+    }
+
+    pub(crate) fn set_helpers(&mut self, helpers: Vec<NodeId>) {
+        self.links.helpers = helpers;
+    }
+
+    /// Returns the preferred public node among the connected ones.
+    pub(crate) fn helper(&self) -> Option<NodeId> {
+        self.links
+            .helpers
+            .iter()
+            .copied()
+            .find(|&helper| self.is_connected(helper))
     }
 
     /// Returns all connected peers.
     pub(crate) fn peers(&self) -> Vec<NodeId> {
-        self.links.keys().copied().collect()
+        self.links.allowances.keys().copied().collect()
     }
 
     /// Returns a random connected peer.
     pub(crate) fn random_peer(&mut self) -> Option<NodeId> {
-        let count = self.links.len();
+        let count = self.links.allowances.len();
         (count > 0)
             .then(|| self.rng.random_range(0..count))
-            .and_then(|index| self.links.keys().nth(index).copied())
+            .and_then(|index| self.links.allowances.keys().nth(index).copied())
     }
 
     /// Adds an interest in a peer, and dials it if the interest is new or the peer is not

@@ -57,6 +57,17 @@ pub struct Reachability {
     pub overlays_max: usize,
 }
 
+/// A request from a home that a helper had no room for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TurnedAway {
+    /// The time of the request.
+    pub at: Time,
+    /// Its overlay.
+    pub overlay: OverlayId,
+    /// [`Refusal::Full`] or [`Refusal::Busy`].
+    pub why: Refusal,
+}
+
 /// Commands from the node and its site manager.
 #[derive(Clone, Debug)]
 pub enum Command {

@@ -16,14 +16,11 @@ use crate::{Command, Lending, Restraint, Site, Traffic, help};
 
 /// Minimum period over which the use of the upload limit is measured.
 const UP_PERIOD: Duration = Duration::from_millis(1_500);
-/// Maximum number of overlays that a public home node helps.
-const OVERLAYS_HOME: usize = 4;
-/// Maximum number of overlays that a node of another profile helps.
-const OVERLAYS_SERVER: usize = 16;
+/// Maximum number of overlays that a public node helps. The other 16 of its 64 are for its owner.
+const HELPED_MAX: usize = 48;
 
 /// How other nodes reach this one, and which of them can help it.
 #[derive(Clone, Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Connectivity {
     /// Whether the node is proven to accept incoming connections.
     pub is_public: bool,
@@ -31,8 +28,6 @@ pub struct Connectivity {
     pub is_tested: bool,
     /// Whether the owner lets it relay for nodes behind routers.
     pub relays: bool,
-    /// Whether it has the profile `home`.
-    pub is_home: bool,
     /// See [`help::Command::Helpers`].
     pub helpers: Vec<Contact>,
 }
@@ -73,11 +68,7 @@ impl Lender {
     pub fn update_help(&mut self, connectivity: &Connectivity) -> Vec<help::Command> {
         let reach = help::Reachability {
             public: connectivity.is_public,
-            overlays_max: match (connectivity.relays, connectivity.is_home) {
-                (false, _) => 0,
-                (true, true) => OVERLAYS_HOME,
-                (true, false) => OVERLAYS_SERVER,
-            },
+            overlays_max: if connectivity.relays { HELPED_MAX } else { 0 },
         };
         let helpers = connectivity.helpers.clone();
         if self.help.0 == reach && self.help.1 == helpers {
@@ -144,17 +135,11 @@ mod tests {
     }
 
     #[test]
-    fn helps_by_profile_and_reports_only_changes() {
+    fn helps_while_relaying_and_reports_only_changes() {
         let mut lender = Lender::default();
-        for (relays, is_home, commands, overlays_max) in [
-            (false, true, 0, 0),
-            (true, true, 2, 4),
-            (true, true, 0, 4),
-            (true, false, 2, 16),
-        ] {
+        for (relays, commands, overlays_max) in [(false, 0, 0), (true, 2, 48), (true, 0, 48)] {
             let connectivity = Connectivity {
                 relays,
-                is_home,
                 ..Connectivity::default()
             };
             assert_eq!(lender.update_help(&connectivity).len(), commands);

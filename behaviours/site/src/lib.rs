@@ -33,7 +33,7 @@
 //! | `policy`, `uplink` | the owner's limits, and the number of children that they allow |
 //! | [`lending`] | the inputs that follow from these limits, for the site manager and the market |
 //! | [`help`] | public nodes that forward between members behind routers |
-//! | [`circuits`] | the members and circuits that a relay takes, and the pace of hole punches |
+//! | [`circuits`] | the members and circuits that a relay takes |
 //! | [`cell`] | introductions between nearby members of an overlay |
 //! | `measurements` | requests to the probe, and liveness checks of suspected peers |
 //! | [`summary`], [`keys`] | built-in and program-defined dicast keys |
@@ -45,8 +45,8 @@
 //! - Unless the spec requires a permit, root announcements are unsigned and accepted from any peer.
 //!   A malicious peer can then point an overlay at the wrong node until a live source contests it.
 //!   An announcement with the maximum epoch cannot be overridden.
-//! - Reports from children are trusted. An inner node can hide its branch, but cannot invent
-//!   members.
+//! - Reports from children are trusted. An inner node can hide its branch, and a node that passes
+//!   joins on can invent receivers, unless they need permits.
 //! - If two sources attach before either announcement has spread, both send until one yields.
 //!   So do standby sources on two sides of a partition.
 //! - The directory stores any validly signed spec. A flood from many owners can keep an idle

@@ -5,7 +5,7 @@
 //!
 //! - `attach.rs`: local programs, spec changes and requests for help.
 //! - `root.rs`: following, becoming and replacing the root of an overlay.
-//! - `joins.rs`: both ends of a join.
+//! - `joins.rs`, `proxy.rs`: both ends of a join, and a public node between them.
 //! - `senders.rs`: local programs that send.
 //! - `claims.rs`, `watch.rs`: both ends of claims and heartbeats; standby sources.
 //! - `permits.rs`: consequences of changed permits.
@@ -22,6 +22,7 @@ use crate::{
     command::{Command, Event},
     config::{self, Config},
     ctx::Ctx,
+    help::TurnedAway,
     measurements::Measurements,
     membership::{Membership, Memberships, SenderList, census, takeover::Concessions},
     plans::{Assignments, Plans},
@@ -36,6 +37,7 @@ mod claims;
 mod events;
 mod joins;
 mod permits;
+mod proxy;
 mod queries;
 mod root;
 mod senders;
@@ -55,6 +57,9 @@ pub struct Site {
     services: Services,
     measurements: Measurements,
     cell: Cell,
+    proxy: proxy::JoinProxy,
+    /// The last request for help from a home that this node had no room for.
+    turned_away: Option<TurnedAway>,
 }
 
 impl Site {
@@ -71,6 +76,8 @@ impl Site {
             services: Services::new(config::ROUTES_MAX),
             measurements: Measurements::new(config.cell.suspects_max),
             cell: Cell::new(config::CELL_MEMBERS_MAX),
+            proxy: proxy::JoinProxy::new(),
+            turned_away: None,
             ctx: Ctx::new(config, me, boots, seed),
         }
     }
@@ -78,6 +85,7 @@ impl Site {
     fn on_command(&mut self, now: Time, command: Command) {
         match command {
             Command::Hint(hint) => self.on_hint(hint),
+            Command::Helpers(helpers) => self.ctx.set_helpers(helpers),
             Command::Deploy {
                 id,
                 signed,
@@ -172,7 +180,26 @@ impl Site {
             } => self.on_answer(now, from, overlay, held, former),
             Message::Join(join) => joins::on_join(self, now, from, join),
             Message::Welcome(welcome) => joins::on_welcome(self, now, from, welcome),
-            Message::Refuse { overlay, why, root } => {
+            Message::Refuse {
+                overlay,
+                why,
+                member: Some(member),
+                ..
+            } => {
+                let refusal = Message::Refuse {
+                    overlay,
+                    why,
+                    root: None,
+                    member: None,
+                };
+                proxy::pass_reply(self, now, from, overlay, member, refusal);
+            }
+            Message::Refuse {
+                overlay,
+                why,
+                root,
+                member: None,
+            } => {
                 joins::on_join_refused(self, now, from, overlay, why, root);
             }
             Message::Carry { place, overlays } => {

@@ -105,6 +105,18 @@ struct Registration {
     join_id: u64,
     /// The first generation whose joins state our current role.
     role_since: u64,
+    route: JoinRoute,
+}
+
+/// The way of this node's joins to the current root.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum JoinRoute {
+    /// No proxy has been asked.
+    #[default]
+    Open,
+    Proxy(NodeId),
+    /// A proxy has refused or stayed silent.
+    Direct,
 }
 
 impl Membership {
@@ -239,12 +251,18 @@ impl Membership {
         }
     }
 
-    /// Returns whether the failure of `peer` would affect this membership.
+    /// Returns whether this node watches for the failure of `peer`. The root leaves a member behind a
+    /// router to that member's parent.
     pub(crate) fn depends_on(&self, peer: NodeId) -> bool {
         self.edges.parent == Some(peer)
             || self.edges.children.contains(&peer)
             || self.reports.knows_child(peer)
-            || (self.is_rooted() && self.root.roster.contains(peer))
+            || (self.is_rooted()
+                && self
+                    .root
+                    .roster
+                    .get(peer)
+                    .is_some_and(|member| !member.contact.is_behind_router()))
     }
 
     /// Returns whether all frames of the tree are this node's own. The owner's policy does not

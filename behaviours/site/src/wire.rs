@@ -104,6 +104,9 @@ pub enum Message {
         why: JoinRefusal,
         /// The root announcement that the sender knows.
         root: Option<RootAnnouncement>,
+        /// To a proxy: the node whose join it has passed on.
+        #[serde(rename = "m", default, skip_serializing_if = "Option::is_none")]
+        member: Option<NodeId>,
     },
     /// To the parent: member states on their way to the root.
     Report {
@@ -236,6 +239,9 @@ pub struct JoinRequest {
     /// The sender's permit, if the spec requires one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub permit: Option<Box<Permit>>,
+    /// Whether the join travels through a proxy. One of an earlier release refuses it.
+    #[serde(rename = "x", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_proxied: bool,
 }
 
 /// The root's reply to an accepted [`JoinRequest`].
@@ -263,6 +269,20 @@ pub struct Welcome {
     /// Whether the root signs and verifies this application's frames.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub verifies: bool,
+    /// Present in the reply to a join that came through a proxy.
+    #[serde(rename = "x", default, skip_serializing_if = "Option::is_none")]
+    pub proxied: Option<ProxiedWelcome>,
+}
+
+/// The part of a [`Welcome`] that travels through a proxy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProxiedWelcome {
+    /// The admitted node.
+    #[serde(rename = "m")]
+    pub member: NodeId,
+    /// Whether the overlay is still small enough for that node to connect to the root.
+    #[serde(rename = "c")]
+    pub may_connect: bool,
 }
 
 /// The previous source of a complete application, whose node still keeps its frames.

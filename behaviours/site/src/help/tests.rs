@@ -39,6 +39,7 @@ fn call(root: u32) -> HelpRequest {
     HelpRequest {
         group_epoch: None,
         signed_epoch: None,
+        is_dialable: false,
         overlay: OVERLAY,
         root: Contact::bare(node(root)),
         epoch: 1,

@@ -55,6 +55,9 @@ pub struct HelpRequest {
     /// Replaces `group_epoch` if frames are signed, which still fewer releases can carry.
     #[serde(rename = "s", default, skip_serializing_if = "Option::is_none")]
     pub signed_epoch: Option<u64>,
+    /// Whether any member could be the sender's parent, so that it needs no place as a guest.
+    #[serde(rename = "d", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_dialable: bool,
 }
 
 impl HelpRequest {

@@ -296,12 +296,24 @@ impl Site {
     ) {
         let overlay = call.overlay;
         match self.join_as_helper(now, from, call, overlays_max) {
-            Ok(()) => self.if_member(overlay, |it, ctx| it.accept_help_request(ctx, now, from)),
-            Err(why) => self.ctx.emit(Event::Help(help::Command::Answer {
-                to: from,
-                overlay,
-                refusal: Some(why),
-            })),
+            Ok(()) => self.if_member(overlay, |membership, ctx| {
+                membership.accept_help_request(ctx, now, from, call)
+            }),
+            Err(why) => {
+                let is_stranded = !call.is_dialable && from != call.root.id;
+                if is_stranded && matches!(why, help::Refusal::Full | help::Refusal::Busy) {
+                    self.turned_away = Some(help::TurnedAway {
+                        at: now,
+                        overlay,
+                        why,
+                    });
+                }
+                self.ctx.emit(Event::Help(help::Command::Answer {
+                    to: from,
+                    overlay,
+                    refusal: Some(why),
+                }));
+            }
         }
     }
 
@@ -329,7 +341,9 @@ impl Site {
             .ok_or(help::Refusal::OtherRoot)?;
         if let Some(membership) = self.memberships.get(overlay) {
             // The root needs no child slot.
-            let fits = from == root.id || membership.has_free_child_slot(&self.ctx);
+            let fits = from == root.id
+                || membership.has_free_child_slot(&self.ctx)
+                || membership.has_room_for_guest(from, call);
             return fits.then_some(()).ok_or(help::Refusal::Full);
         }
         if self.memberships.iter().filter(|it| it.is_helper()).count() >= overlays_max {

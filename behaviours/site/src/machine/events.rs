@@ -78,7 +78,10 @@ impl Site {
             self.ctx.overlay(opus_overlay::Command::Suspect(peer));
         }
         // The next source need not wait for a root that is known to be dead.
-        let is_peer = |it: &RootAnnouncement| !it.gone && it.root.id == peer;
+        // The probe cannot reach one behind a router, and would report it as dead.
+        let is_peer = |known: &RootAnnouncement| {
+            !known.gone && known.root.id == peer && !known.root.is_behind_router()
+        };
         let is_root = self
             .ctx
             .directory

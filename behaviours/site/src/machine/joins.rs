@@ -1,10 +1,12 @@
 //! Both ends of a join: the root admits or refuses a node, and the node acts on the reply.
 
+use std::time::Duration;
+
 use opus_apps::{AppKind, Spec};
-use opus_core::{NodeId, Offence, OverlayId, Time};
+use opus_core::{Contact, NodeId, Offence, OverlayId, Time};
 use opus_overlay::Rate;
 
-use super::{Site, senders};
+use super::{Site, proxy, senders};
 use crate::{
     command::{Ending, Event},
     membership::{Phase, census},
@@ -19,10 +21,13 @@ const RATE_PER_JOIN_MEMBERS_MAX: usize = 256;
 /// Handles a join from a node that believes this node to be the root.
 pub(super) fn on_join(site: &mut Site, now: Time, from: NodeId, join: JoinRequest) {
     let overlay = join.overlay;
-    if join.contact.id != from {
-        site.ctx.penalise(from, Offence::Forged);
-        return;
+    match (join.contact.id == from, join.is_proxied) {
+        (true, false) => {}
+        (true, true) => return proxy::pass_join(site, now, join),
+        (false, true) => return on_proxied_join(site, now, from, join),
+        (false, false) => return site.ctx.penalise(from, Offence::Forged),
     }
+
     let wants_census = join.programs.is_some();
     match admit(site, now, join) {
         Ok(welcome) => {
@@ -34,9 +39,29 @@ pub(super) fn on_join(site: &mut Site, now: Time, from: NodeId, join: JoinReques
         }
         Err(why) => {
             let root = site.ctx.directory.root(overlay).cloned();
-            site.ctx.send(from, Message::Refuse { overlay, why, root });
+            site.ctx.send(
+                from,
+                Message::Refuse {
+                    overlay,
+                    why,
+                    root,
+                    member: None,
+                },
+            );
         }
     }
+}
+
+/// Answers a join that `proxy` has passed on. The member gets the census from its parent.
+fn on_proxied_join(site: &mut Site, now: Time, proxy: NodeId, join: JoinRequest) {
+    let (overlay, member) = (join.overlay, Some(join.contact.id));
+    let reply = admit(site, now, join).unwrap_or_else(|why| Message::Refuse {
+        overlay,
+        why,
+        root: None,
+        member,
+    });
+    site.ctx.send(proxy, reply);
 }
 
 fn admit(site: &mut Site, now: Time, join: JoinRequest) -> Result<Message, JoinRefusal> {
@@ -61,7 +86,44 @@ fn admit(site: &mut Site, now: Time, join: JoinRequest) -> Result<Message, JoinR
     Ok(Message::Welcome(Welcome { rate, ..welcome }))
 }
 
-pub(super) fn on_welcome(site: &mut Site, now: Time, from: NodeId, welcome: Welcome) {
+pub(super) fn on_welcome(site: &mut Site, now: Time, from: NodeId, mut welcome: Welcome) {
+    let overlay = welcome.overlay;
+    let Some(proxied) = welcome.proxied else {
+        return on_root_welcome(site, now, from, welcome);
+    };
+    if proxied.member != site.ctx.me.id {
+        return proxy::pass_reply(
+            site,
+            now,
+            from,
+            overlay,
+            proxied.member,
+            Message::Welcome(welcome),
+        );
+    }
+
+    let membership = site.memberships.get(overlay);
+    let Some(membership) = membership.filter(|membership| membership.has_asked_proxy(from)) else {
+        return;
+    };
+    let Some(root) = membership
+        .joining_at()
+        .or(membership.admitted_by())
+        .cloned()
+    else {
+        return;
+    };
+
+    if proxied.may_connect && membership.joining_at().is_some() {
+        site.measurements
+            .measure(&mut site.ctx, std::slice::from_ref(&root), Duration::ZERO);
+    }
+    // The proxy is often a helper already, and needs no dial.
+    welcome.members.insert(0, Contact::bare(from));
+    on_root_welcome(site, now, root.id, welcome);
+}
+
+fn on_root_welcome(site: &mut Site, now: Time, from: NodeId, welcome: Welcome) {
     let overlay = welcome.overlay;
     let Some(membership) = site.memberships.get_mut(overlay) else {
         return;
@@ -178,6 +240,12 @@ pub(super) fn on_join_refused(
     why: JoinRefusal,
     root: Option<RootAnnouncement>,
 ) {
+    let membership = site.memberships.get_mut(overlay);
+    if let Some(membership) = membership.filter(|membership| membership.has_asked_proxy(from)) {
+        membership.bypass_proxy(&mut site.ctx);
+        return;
+    }
+
     let asked = site.memberships.get(overlay).and_then(|it| it.joining_at());
     if asked.is_none_or(|asked| asked.id != from) {
         return;

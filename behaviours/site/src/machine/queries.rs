@@ -151,10 +151,16 @@ impl Site {
             Some(&top) if top == root => return None,
             Some(&top) if is_admitted => Obstacle::CutOff(top),
             _ if is_admitted && membership.share.reports.is_stranded() => Obstacle::NoChildSlot,
+            _ if is_admitted && membership.has_joined_by_proxy() => Obstacle::NoParent,
             _ if !self.ctx.is_connected(root) => Obstacle::RootUnreachable(root),
             _ if is_admitted => Obstacle::NoParent,
             _ => Obstacle::NotAdmitted(root),
         })
+    }
+
+    /// Returns the last request for help from a home that this node had no room for.
+    pub const fn turned_away(&self) -> Option<crate::help::TurnedAway> {
+        self.turned_away
     }
 
     /// Returns this node's parent and children in `overlay`.

@@ -12,6 +12,7 @@ mod many;
 mod members;
 mod plans;
 mod programs;
+mod proxy;
 mod roots;
 mod routes;
 mod specs;

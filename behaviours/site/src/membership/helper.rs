@@ -22,6 +22,9 @@ use crate::{
 /// Time without a parent before a member requests a helper. By then its parent search has tried the
 /// root and several members.
 const REQUEST_DELAY: Duration = Duration::from_secs(5);
+
+/// The same for the first request of a member behind a router, whose first punches are over by then.
+const REQUEST_DELAY_AT_HOME: Duration = Duration::from_secs(3);
 /// Maximum delay between two requests of a member.
 const REQUEST_DELAY_MAX: Duration = Duration::from_secs(60);
 
@@ -41,7 +44,12 @@ impl Membership {
         if !self.lacks_parent() {
             self.helper_search.stop(ctx, self.overlay);
         } else if ctx.timers.get(timer).is_none() {
-            ctx.timers.set(timer, now + REQUEST_DELAY);
+            let delay = if ctx.me.is_behind_router() {
+                REQUEST_DELAY_AT_HOME
+            } else {
+                REQUEST_DELAY
+            };
+            ctx.timers.set(timer, now + delay);
         }
     }
 
@@ -108,6 +116,7 @@ impl Membership {
             members,
             group_epoch: (is_group && !is_signed).then_some(epoch),
             signed_epoch: is_signed.then_some(epoch),
+            is_dialable: !ctx.me.is_behind_router(),
         };
         self.helper_search.request(ctx, call);
     }
@@ -175,8 +184,36 @@ impl Membership {
         self.helper_lease.slots_taken(&self.edges.children) < slots
     }
 
+    /// Returns whether `peer` may become a child beyond the slots, because it is behind a router.
+    pub(crate) fn has_room_for_guest(&self, peer: NodeId, call: &HelpRequest) -> bool {
+        let others = self.helper_lease.guests().filter(|&guest| guest != peer);
+        !call.is_dialable && peer != call.root.id && others.count() < self.share.guests_max.into()
+    }
+
+    pub(crate) fn has_guests(&self) -> bool {
+        self.helper_lease.guests().next().is_some()
+    }
+
+    fn announce_guests(&self, ctx: &mut Ctx) {
+        ctx.overlay(opus_overlay::Command::Guests {
+            overlay: self.overlay,
+            guests: self.helper_lease.guests().collect(),
+        });
+    }
+
     /// Accepts a request for help. The reply waits until this node is attached to the tree.
-    pub(crate) fn accept_help_request(&mut self, ctx: &mut Ctx, now: Time, peer: NodeId) {
+    pub(crate) fn accept_help_request(
+        &mut self,
+        ctx: &mut Ctx,
+        now: Time,
+        peer: NodeId,
+        call: &HelpRequest,
+    ) {
+        if self.has_room_for_guest(peer, call) {
+            self.helper_lease.add_guest(peer);
+            self.announce_guests(ctx);
+        }
+
         self.helper_lease.enqueue(now, peer);
         self.answer_help_requests(ctx, now);
     }
@@ -201,6 +238,9 @@ impl Membership {
         let (late, is_over) = self.helper_lease.review(now, is_attached, has_children);
         for peer in late {
             reply(ctx, peer, self.overlay, Some(help::Refusal::NoWay));
+        }
+        if self.helper_lease.expire_guests(&self.edges.children) {
+            self.announce_guests(ctx);
         }
         is_over
     }

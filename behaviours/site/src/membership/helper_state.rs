@@ -1,6 +1,9 @@
 //! State of a member's search for a helper, and of this node's own lease as a helper.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use opus_core::{Contact, NodeId, OverlayId, Time};
 
@@ -84,6 +87,8 @@ pub(super) struct HelperLease {
     waiting: BTreeMap<NodeId, Time>,
     /// Reserved child slots, with their expiry times.
     reserved: BTreeMap<NodeId, Time>,
+    /// Present and expected children that need no slot. The uplink bounds their number.
+    guests: BTreeSet<NodeId>,
 }
 
 impl HelperLease {
@@ -138,6 +143,25 @@ impl HelperLease {
         }
         let is_over = is_cut_off || self.until.is_some_and(|until| until <= now);
         (late, is_over)
+    }
+
+    pub(super) fn add_guest(&mut self, peer: NodeId) {
+        self.guests.insert(peer);
+    }
+
+    /// Forgets the guests that have left or never came. Returns whether there were any.
+    pub(super) fn expire_guests(&mut self, children: &[NodeId]) -> bool {
+        let before = self.guests.len();
+        self.guests.retain(|guest| {
+            children.contains(guest)
+                || self.reserved.contains_key(guest)
+                || self.waiting.contains_key(guest)
+        });
+        self.guests.len() < before
+    }
+
+    pub(super) fn guests(&self) -> impl Iterator<Item = NodeId> {
+        self.guests.iter().copied()
     }
 
     pub(super) const fn is_active(&self) -> bool {

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use opus_apps::{AppKind, KNOB_MILLI_DEFAULT, PeerName, Spec};
+use opus_apps::{AppKind, KNOB_MILLI_DEFAULT, PeerName, PermitRole, Spec};
 use opus_core::{Contact, NodeId, Time};
 use opus_overlay::Command;
 use opus_relay::program_id;
 use rand::RngExt;
 
-use super::{Edges, Membership, Phase, census};
+use super::{Edges, JoinRoute, Membership, Phase, census};
 use crate::{
     apps::sync,
     command::Event,
@@ -18,13 +18,16 @@ use crate::{
     timer::{Timer, backoff, jitter},
     uplink::UplinkShare,
     wire::{
-        EPOCH_MAX, JoinRefusal, JoinRequest, MemberState, Message, Programs, Role,
+        EPOCH_MAX, JoinRefusal, JoinRequest, MemberState, Message, Programs, ProxiedWelcome, Role,
         RootAnnouncement, SAMPLE_MAX, Welcome,
     },
 };
 
 /// Unanswered joins after which a sender suspects that the root is dead, and starts a claim.
 const UNANSWERED_MAX: u32 = 2;
+
+/// Joins through a proxy before a receiver dials the root. The first may only make the proxy dial.
+const PROXY_TRIES: u32 = 3;
 /// Minimum interval between warnings about refused releases, which retry ten times a second.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -43,16 +46,92 @@ impl Membership {
             root.clone_from(&known.root);
         }
         let wait = backoff(config::JOIN_RETRY_MIN, config::JOIN_RETRY_MAX, *tries);
+        match *tries {
+            0 => self.registration.route = JoinRoute::Open,
+            PROXY_TRIES => self.registration.route = JoinRoute::Direct,
+            _ => {}
+        }
         *tries = tries.saturating_add(1);
         let is_unanswered = *tries > UNANSWERED_MAX && !self.takeover.has_overridden(now, root.id);
         ctx.timers
             .set(Timer::Join(self.overlay), now + jitter(wait, unit));
-        ctx.want(root, self.overlay, Interest::Join);
-        let root = root.id;
-        if ctx.is_connected(root) {
-            self.send_join(ctx, root);
-        }
+
+        self.reach_root(ctx);
         is_unanswered
+    }
+
+    /// Returns whether this node's last join went through `peer`.
+    pub(crate) fn has_asked_proxy(&self, peer: NodeId) -> bool {
+        self.registration.route == JoinRoute::Proxy(peer)
+    }
+
+    /// Returns whether a live root has admitted this node without a connection to it.
+    pub(crate) fn has_joined_by_proxy(&self) -> bool {
+        matches!(self.registration.route, JoinRoute::Proxy(_)) && self.takeover.lost.is_none()
+    }
+
+    /// Asks the root itself, because the proxy has passed on no welcome.
+    pub(crate) fn bypass_proxy(&mut self, ctx: &mut Ctx) {
+        self.registration.route = JoinRoute::Direct;
+        self.share.reports.mark_reported(None);
+        self.reach_root(ctx);
+    }
+
+    /// Sends the pending join, or dials the root for it.
+    fn reach_root(&mut self, ctx: &mut Ctx) {
+        let Some(root) = self.joining_at().cloned() else {
+            return;
+        };
+
+        let has_proxy = self.proxy(ctx).is_some();
+        if !has_proxy {
+            ctx.want(&root, self.overlay, Interest::Join);
+        }
+        if has_proxy || ctx.is_connected(root.id) {
+            self.send_join(ctx, root.id);
+        }
+    }
+
+    /// Returns the public node that passes on this node's joins, if they would take a circuit.
+    fn proxy(&self, ctx: &Ctx) -> Option<NodeId> {
+        let root = self.joining_at().or(self.admitted_by())?;
+        let needs_circuit =
+            ctx.me.is_behind_router() && root.is_behind_router() && !ctx.is_connected(root.id);
+        if !needs_circuit
+            || self.registration.route == JoinRoute::Direct
+            || !self.allows_proxy(ctx, self.role(), &self.programs.declare())
+        {
+            return None;
+        }
+
+        ctx.helper()
+    }
+
+    /// Returns whether a join needs no proof of its origin: it only asks to receive what any node may.
+    fn allows_proxy(&self, ctx: &Ctx, role: Role, programs: &Programs) -> bool {
+        let is_open = |spec: &Spec| {
+            matches!(spec.kind, AppKind::Multicast | AppKind::MultiSender)
+                && !spec.requires(PermitRole::Receive)
+        };
+        let only_receives =
+            role == Role::Sink && programs.senders.is_empty() && programs.ended.is_empty();
+        only_receives && ctx.directory.spec(self.overlay).is_some_and(is_open)
+    }
+
+    /// At the root: returns whether to believe a proxy. It cannot overrule a node's own join.
+    fn accepts_proxied(&self, ctx: &Ctx, join: &JoinRequest) -> bool {
+        let id = join.contact.id;
+        ctx.me.is_behind_router()
+            && id != ctx.me.id
+            && self
+                .root
+                .roster
+                .get(id)
+                .is_none_or(|member| member.is_proxied)
+            && join
+                .programs
+                .as_ref()
+                .is_some_and(|programs| self.allows_proxy(ctx, join.role, programs))
     }
 
     /// Sends a join with a new generation.
@@ -65,6 +144,11 @@ impl Membership {
     pub(crate) fn repeat_join(&mut self, ctx: &mut Ctx, root: NodeId) {
         let uplink = self.uplink(ctx);
         self.share.reports.mark_reported(uplink);
+        let proxy = self.proxy(ctx);
+        if let Some(proxy) = proxy {
+            self.registration.route = JoinRoute::Proxy(proxy);
+        }
+
         let join = Message::Join(JoinRequest {
             overlay: self.overlay,
             role: self.role(),
@@ -80,8 +164,9 @@ impl Membership {
                 .access
                 .own_permit(&ctx.directory, self.overlay)
                 .map(Box::new),
+            is_proxied: proxy.is_some(),
         });
-        ctx.send(root, join);
+        ctx.send(proxy.unwrap_or(root), join);
     }
 
     /// Returns to the joining phase after a change of role, keeping the edges. Returns `false` if
@@ -123,8 +208,11 @@ impl Membership {
             self.share.reports.release_root(ctx, self.overlay);
             return;
         };
-        self.share.reports.dial_root(ctx, self.overlay, &root);
-        if ctx.is_connected(root.id) {
+        let has_proxy = self.proxy(ctx).is_some();
+        if !has_proxy {
+            self.share.reports.dial_root(ctx, self.overlay, &root);
+        }
+        if has_proxy || ctx.is_connected(root.id) {
             self.repeat_join(ctx, root.id);
         }
     }
@@ -142,7 +230,7 @@ impl Membership {
             let what = "finds no parent: the limits of the members leave no free child slot";
             self.log(ctx, "warn", what);
         }
-        if ctx.is_connected(root) {
+        if ctx.is_connected(root) || self.proxy(ctx).is_some() {
             self.send_join(ctx, root);
         }
     }
@@ -157,6 +245,9 @@ impl Membership {
         let (&Phase::Rooted { epoch, .. }, Some(key)) = (&self.phase, self.key()) else {
             return Err(JoinRefusal::NotRoot);
         };
+        if join.is_proxied && !self.accepts_proxied(ctx, &join) {
+            return Err(JoinRefusal::Full);
+        }
         let (id, generation, permit) = (join.contact.id, join.generation, join.permit.as_deref());
         let role = ctx
             .access
@@ -177,6 +268,7 @@ impl Membership {
             .enter(join.contact, role, generation, now)
             .ok_or(JoinRefusal::Full)?;
         roster.set_uplink(now, id, join.uplink, join.stranded);
+        roster.set_proxied(id, join.is_proxied);
         let was_idle = roster.get(id).map(RosterEntry::is_idle);
         let is_sender = |spec: &&Spec| spec.is_reliable_group() && ctx.may_send(self.overlay, id);
         if let (Some(spec), Some(programs)) = (spec.filter(is_sender), &join.programs) {
@@ -191,15 +283,11 @@ impl Membership {
             // A report must not restore the previous sink next to the new one.
             roster.forget_missing();
         }
-        let mut members = roster.sample(id, &mut ctx.rng);
-        // Helpers come first, because a newcomer behind a router may reach no other member.
-        members.splice(
-            0..0,
-            self.helper_search
-                .helpers_among(&self.edges.children)
-                .cloned(),
-        );
-        members.truncate(SAMPLE_MAX);
+        let proxied = join.is_proxied.then(|| ProxiedWelcome {
+            member: id,
+            may_connect: roster.len() <= ctx.config.cap.into(),
+        });
+        let members = self.sample_for(ctx, id, proxied);
         self.request_root_helper(ctx);
         if changed {
             self.emit_member(ctx, now, id, role, MemberState::Joining);
@@ -224,8 +312,33 @@ impl Membership {
             key: key.into(),
             members,
             rate: None,
+            proxied,
             verifies: ctx.directory.is_signed(self.overlay),
         })
+    }
+
+    /// At the root: returns the members that a newcomer tries first.
+    fn sample_for(
+        &self,
+        ctx: &mut Ctx,
+        id: NodeId,
+        proxied: Option<ProxiedWelcome>,
+    ) -> Vec<Contact> {
+        let mut members = self.root.roster.sample(id, &mut ctx.rng);
+        members.sort_by_key(|member| member.hint.router());
+
+        // Helpers come first, because a newcomer behind a router may reach no other member. In a
+        // crowd, each turns to its own proxy instead.
+        if proxied.is_none_or(|proxied| proxied.may_connect) {
+            members.splice(
+                0..0,
+                self.helper_search
+                    .helpers_among(&self.edges.children)
+                    .cloned(),
+            );
+        }
+        members.truncate(SAMPLE_MAX);
+        members
     }
 
     /// Refuses a node whose release cannot carry the application. It can decode no better reason.

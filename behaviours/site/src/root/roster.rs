@@ -60,6 +60,8 @@ pub(crate) struct RosterEntry {
     overdue: Time,
     /// Whether it has been attached to the tree, even if it is joining again.
     pub(crate) has_joined: bool,
+    /// Whether only a proxy vouches for its join.
+    pub(crate) is_proxied: bool,
     /// Its programs, unless it runs an earlier release.
     pub(crate) programs: Option<Programs>,
 }
@@ -114,6 +116,15 @@ impl Roster {
     ) -> Option<bool> {
         let id = contact.id;
         self.missing.remove(&id);
+        // A proxy could otherwise block all further joins with a high generation.
+        if self
+            .members
+            .get(&id)
+            .is_some_and(|member| member.is_proxied && generation < member.join_generation)
+        {
+            self.members.remove(&id);
+        }
+
         let mut changed = false;
         let member = self.members.get_or_insert_with(id, || {
             changed = true;
@@ -130,6 +141,7 @@ impl Roster {
                 uplink: None,
                 overdue: now,
                 has_joined: false,
+                is_proxied: false,
                 programs: None,
             }
         })?;
@@ -148,6 +160,12 @@ impl Roster {
             member.overdue = now + SEARCH;
         }
         Some(changed)
+    }
+
+    pub(crate) fn set_proxied(&mut self, id: NodeId, is_proxied: bool) {
+        if let Some(member) = self.members.get_mut(&id) {
+            member.is_proxied = is_proxied;
+        }
     }
 
     /// Records the programs that a member declared in its join of `generation`, unless a newer join

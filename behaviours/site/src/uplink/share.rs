@@ -10,6 +10,8 @@ pub(crate) struct UplinkShare {
     /// The stream rate announced by the root, which may be this node.
     pub(crate) rate: Option<Rate>,
     pub(crate) reports: UplinkReports,
+    /// Number of members behind routers that the uplink can feed, whatever the child slots.
+    pub(crate) guests_max: u8,
     /// The capacity last given to the overlay machine, if any.
     pub(super) capacity: Option<Capacity>,
     /// Maximum number of children while the uplink is overloaded.

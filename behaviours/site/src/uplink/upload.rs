@@ -41,6 +41,9 @@ const YIELD_EVERY: Duration = Duration::from_secs(2);
 /// The leaves of a timed stream spread their first trials over this many seconds.
 const TRIALS_SPREAD_S: u64 = 16;
 
+/// A member has at most 255 children, of which 15 are in its slots.
+const GUESTS_MAX: u8 = 240;
+
 /// The upload of the whole node.
 #[derive(Debug, Default)]
 pub(crate) struct Upload {
@@ -141,6 +144,12 @@ impl Upload {
                 .map_or(divide::UNLIMITED, |it| it.children[index]);
             self.wants_more |= self.needs_trial(ctx, membership, load, allotted);
             let capacity = self.capacity(ctx, membership, allotted);
+            let takes_guests = capacity.shape.is_none() && membership.may_forward(ctx);
+            membership.share.guests_max = if takes_guests {
+                allotted.keep.min(GUESTS_MAX)
+            } else {
+                0
+            };
             if membership
                 .share
                 .capacity
@@ -295,7 +304,11 @@ impl Upload {
         let keep = allotted.keep.saturating_add(exempt);
         Capacity {
             cap,
-            keep: if keep >= cap_max { u8::MAX } else { keep },
+            keep: if keep >= cap_max && !membership.has_guests() {
+                u8::MAX
+            } else {
+                keep
+            },
             leaf: false,
             exploration: exploration(is_narrow, cap, Exploration::Full),
             shape: self.shape(ctx, membership, cap),

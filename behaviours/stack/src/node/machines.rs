@@ -87,8 +87,15 @@ impl OverlayMachines {
         boots: u64,
     ) -> Self {
         let id = me.id;
+        let mut overlay = Overlay::new(id, overlay, seed.derive("overlay", boots).rng());
+        // The site manager passes on only changes of the hint.
+        overlay.handle(
+            Time::ZERO,
+            Input::Command(opus_overlay::Command::Hint(me.hint.clone())),
+        );
+
         Self {
-            overlay: Overlay::new(id, overlay, seed.derive("overlay", boots).rng()),
+            overlay,
             site: Site::new(site, me, boots, seed.derive("site", boots)),
             help: Help::new(id, seed.derive("help", boots).rng()),
             access: Exchange::default(),

@@ -132,6 +132,12 @@ impl Wiring {
             node.command(command);
         }
         let help = self.lender.update_help(connectivity);
+        if !help.is_empty() {
+            let helpers = connectivity.helpers.iter().map(|helper| helper.id);
+            node.command(MachineCommand::Site(opus_site::Command::Helpers(
+                helpers.collect(),
+            )));
+        }
         deliver(node, help, MachineCommand::Help);
         let (renewals, demands) = self.subscriptions.poll(node.machines().site);
         deliver(node, renewals, MachineCommand::Site);

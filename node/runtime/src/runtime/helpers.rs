@@ -42,7 +42,6 @@ impl Helpers {
             is_public,
             is_tested: ctx.options.autonat_client,
             relays: ctx.options.relay_server,
-            is_home: ctx.options.home,
             helpers: peers.iter().filter_map(|it| ctx.contact_of(it)).collect(),
         }
     }

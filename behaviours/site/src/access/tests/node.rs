@@ -158,6 +158,7 @@ pub(super) fn join(role: Role, permit: Option<Permit>) -> Message {
         generation: 1,
         uplink: None,
         stranded: false,
+        is_proxied: false,
         permit: permit.map(Box::new),
         programs: None,
     })

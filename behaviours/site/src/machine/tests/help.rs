@@ -5,7 +5,12 @@ use crate::help::{self, HelpRequest, Refusal};
 
 /// Node 1 asks node 2 for help with an overlay that node 0 roots.
 fn ask(net: &mut Net<Site>, overlay: OverlayId) {
+    ask_from(net, overlay, 1, true);
+}
+
+fn ask_from(net: &mut Net<Site>, overlay: OverlayId, from: u32, is_dialable: bool) {
     let call = HelpRequest {
+        is_dialable,
         group_epoch: None,
         signed_epoch: None,
         overlay,
@@ -15,7 +20,7 @@ fn ask(net: &mut Net<Site>, overlay: OverlayId) {
         members: Vec::new(),
     };
     let asked = help::Event::Asked {
-        from: node(1),
+        from: node(from),
         call: Box::new(call),
         overlays_max: 1,
     };
@@ -68,4 +73,27 @@ fn local_program_turns_a_helper_into_a_member() {
     let members = net.machine(node(0)).members(overlay);
     assert_eq!(members.len(), 1);
     assert_eq!(members[0].contact.id, node(2));
+}
+
+#[test]
+fn helper_takes_only_homes_beyond_its_slots() {
+    for (is_dialable, accepted) in [(true, 12), (false, 240)] {
+        let (mut net, overlay) = net_with_source(3);
+        ask_from(&mut net, overlay, 0, true);
+        edges(&mut net, overlay, 2, Some(0), &[]);
+
+        for member in 10..310 {
+            ask_from(&mut net, overlay, member, is_dialable);
+        }
+
+        let replies = answers(&net);
+        assert_eq!(
+            replies[1..]
+                .iter()
+                .filter(|refusal| refusal.is_none())
+                .count(),
+            accepted
+        );
+        assert_eq!(net.machine(node(2)).turned_away().is_none(), is_dialable);
+    }
 }

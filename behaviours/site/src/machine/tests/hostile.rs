@@ -183,6 +183,7 @@ fn wild_join(rng: &mut Rng, overlay: OverlayId) -> Message {
             is_default: rng.random(),
         }),
         stranded: rng.random(),
+        is_proxied: rng.random_bool(0.2),
         programs: rng.random::<bool>().then(|| Programs {
             senders: fewer_than(rng, 70, wild_program),
             listens: rng.random(),
@@ -199,6 +200,10 @@ fn wild_welcome(rng: &mut Rng, overlay: OverlayId) -> Message {
         epoch: wild_number(rng),
         key: [rng.random(); 32].into(),
         former: None,
+        proxied: rng.random_bool(0.2).then(|| crate::wire::ProxiedWelcome {
+            member: node(rng.random_range(0..4)),
+            may_connect: rng.random(),
+        }),
         verifies: false,
         accepted: rng
             .random::<bool>()
@@ -246,6 +251,7 @@ fn wild_message(rng: &mut Rng, overlay: OverlayId, spec: &[u8]) -> Message {
         5 => wild_join(rng, overlay),
         6 => wild_welcome(rng, overlay),
         7 => Message::Refuse {
+            member: rng.random_bool(0.2).then(|| node(rng.random_range(0..4))),
             overlay,
             why: pick(
                 rng,
@@ -435,6 +441,7 @@ fn largest_valid_messages_fit_limits() {
         },
         Message::Welcome(Welcome {
             rate: None,
+            proxied: None,
             former: None,
             verifies: false,
             accepted: Some(vec![u16::MAX; SENDERS_MAX]),

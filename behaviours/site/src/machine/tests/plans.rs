@@ -52,6 +52,7 @@ pub(super) fn plain_join(from: u32, overlay: OverlayId, role: Role, generation: 
         programs: None,
         uplink: None,
         stranded: false,
+        is_proxied: false,
     })
 }
 
