@@ -39,6 +39,8 @@ pub struct Quiet<B> {
     inner: B,
     /// See [`Quiet::busy`].
     is_busy: bool,
+    /// See [`Quiet::passive`].
+    is_passive: bool,
     /// See [`Quiet::with_polls`].
     polls: u8,
     /// Connections to close. Drained by each poll of the swarm.
@@ -58,6 +60,7 @@ pub struct QuietHandler<H> {
     waker: Option<Waker>,
     condition: Condition,
     polls: u8,
+    is_passive: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,6 +103,7 @@ impl<H> QuietHandler<H> {
             flag,
             condition: Condition::Sound,
             polls,
+            is_passive: false,
         }
     }
 
@@ -127,6 +131,7 @@ impl<B> Quiet<B> {
         Self {
             inner: behaviour,
             is_busy: false,
+            is_passive: false,
             polls: 1,
             panicked: Vec::new(),
         }
@@ -147,6 +152,21 @@ impl<B> Quiet<B> {
         Self {
             is_busy: true,
             ..Self::new(behaviour)
+        }
+    }
+
+    /// Wraps a behaviour whose handlers may keep a connection open only by using a substream.
+    pub fn passive(behaviour: B) -> Self {
+        Self {
+            is_passive: true,
+            ..Self::new(behaviour)
+        }
+    }
+
+    fn wrap<H>(&self, handler: H) -> QuietHandler<H> {
+        QuietHandler {
+            is_passive: self.is_passive,
+            ..QuietHandler::new(handler, self.is_busy, self.polls)
         }
     }
 }
@@ -188,7 +208,7 @@ impl<B: NetworkBehaviour> NetworkBehaviour for Quiet<B> {
     ) -> Result<THandler<Self>, ConnectionDenied> {
         let inner = &mut self.inner;
         let handler = inner.handle_established_inbound_connection(id, peer, local, remote)?;
-        Ok(QuietHandler::new(handler, self.is_busy, self.polls))
+        Ok(self.wrap(handler))
     }
 
     fn handle_pending_outbound_connection(
@@ -213,7 +233,7 @@ impl<B: NetworkBehaviour> NetworkBehaviour for Quiet<B> {
         let inner = &mut self.inner;
         let handler =
             inner.handle_established_outbound_connection(id, peer, address, role, port)?;
-        Ok(QuietHandler::new(handler, self.is_busy, self.polls))
+        Ok(self.wrap(handler))
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm) {
@@ -259,7 +279,7 @@ impl<H: ConnectionHandler> ConnectionHandler for QuietHandler<H> {
     }
 
     fn connection_keep_alive(&self) -> bool {
-        self.inner.connection_keep_alive()
+        !self.is_passive && self.inner.connection_keep_alive()
     }
 
     fn poll(

@@ -237,6 +237,7 @@ macro_rules! for_each_added_method {
             ContentShow, "content.show", App, ContentShow, Reply<ContentView>;
             OverlayTree, "overlay.tree", App, OverlayShow, Reply<OverlayTree>;
             NodePing, "node.ping", App, NodePing, Reply<Pinged>;
+            NodeRelay, "node.relay", App, Empty, Reply<RelayStatus>;
         }
     };
 }

@@ -99,6 +99,7 @@ pub const ADDED_TYPES: &[BodyTypes] = &[
     types::<message::ContentShow, message::ContentView>("content.show"),
     types::<message::OverlayShow, message::survey::OverlayTree>("overlay.tree"),
     types::<message::survey::NodePing, message::survey::Pinged>("node.ping"),
+    types::<message::Empty, message::relay::RelayStatus>("node.relay"),
 ];
 
 /// Returns the name and content of each file, sorted by name.

@@ -71,6 +71,7 @@ pub(crate) mod paths;
 mod peers;
 mod prices;
 mod records;
+mod relaying;
 pub mod replicas;
 mod routes;
 mod state;

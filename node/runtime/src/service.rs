@@ -15,7 +15,7 @@ use opus_ipc::{
     message::{
         CONTENT_FEATURE, Code, Empty, FORWARD_FEATURE, Fault, PRIVATE_FEATURE, Role,
         SHARES_FEATURE, Status, attach::GAPS_FEATURE, network::NETWORK_FEATURE,
-        survey::SURVEY_FEATURE,
+        relay::RELAY_FEATURE, survey::SURVEY_FEATURE,
     },
     method::ADDED_FEATURES,
     serve::{Conn, Extended, Notice, Request, Service},
@@ -215,6 +215,7 @@ impl Service for NodeService {
                     NETWORK_FEATURE,
                     CONTENT_FEATURE,
                     SURVEY_FEATURE,
+                    RELAY_FEATURE,
                 ],
             ]
             .concat()
@@ -353,6 +354,7 @@ async fn dispatch_extended(state: &ServiceState, conn: &Arc<Conn>, request: Exte
         Extended::OverlayTree(params, reply) => {
             reply.end(trees::tree(ctx, conn.peer.role, &params.app).await);
         }
+        Extended::NodeRelay(_, reply) => reply.end(status::relay(ctx).await),
         Extended::NodePing(params, reply) => {
             reply.end(ping::ping(ctx, conn.peer.role, params).await);
         }

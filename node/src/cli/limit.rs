@@ -7,7 +7,9 @@ use opus_config::{
     keys::{self, NONE},
     owner, units,
 };
-use opus_ipc::message::{ConfigView, NodeConfig, NodeLimitSet, NodeReload, NodeStatus, Status};
+use opus_ipc::message::{
+    ConfigView, NodeConfig, NodeLimitSet, NodeReload, NodeStatus, Status, relay::RelayStatus,
+};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -70,6 +72,16 @@ pub(super) async fn limit(
 ) -> Result<Exit, Failure> {
     let params = params(args)?;
     let client = connect(global).await?;
+    // A released node lacks the method.
+    let relay = client.relay().await.unwrap_or_default();
+    if let Some(warning) = args
+        .carry
+        .as_deref()
+        .and_then(|carry| relay_warning(carry, relay))
+    {
+        warn(&warning);
+    }
+
     let set = if params.values.is_empty() {
         None
     } else {
@@ -88,6 +100,7 @@ pub(super) async fn limit(
     }
     let rows = rows(&config, &status);
     warn_of_hosting(&config);
+    warn_of_full_relay(client.relay().await.unwrap_or_default());
     let mut document: Map<String, Value> = rows
         .iter()
         .map(|row| (row.name.to_owned(), json!(row)))
@@ -151,6 +164,35 @@ pub(super) async fn ban(
 fn list(config: &ConfigView, key: &str) -> Vec<String> {
     let value = config.get(key).map(|it| it.value.clone());
     serde_json::from_value(value.unwrap_or_default()).unwrap_or_default()
+}
+
+/// The warning for a value of `--carry` that ends a running relay.
+fn relay_warning(carry: &str, relay: RelayStatus) -> Option<String> {
+    let carry = carry.trim().to_lowercase();
+    if relay.members_max == 0 || ["all", "default"].contains(&carry.as_str()) {
+        return None;
+    }
+
+    let effect = if relay.other_relays == 0 {
+        "this node knows no other, so homes cannot reach each other"
+    } else {
+        "they must move to other public nodes"
+    };
+    Some(format!(
+        "--carry {carry} ends this node's relay, on which {} members depend: {effect}; \
+         `opus-node limit --carry all` restores it",
+        relay.members
+    ))
+}
+
+fn warn_of_full_relay(relay: RelayStatus) {
+    if relay.members > relay.members_max {
+        warn(&format!(
+            "these limits let the relay take {} members, but it has {}; the others are cut off \
+             when they reconnect, unless you raise --up or --memory",
+            relay.members_max, relay.members
+        ));
+    }
 }
 
 /// Names the other settings that restrict hosting.

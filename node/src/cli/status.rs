@@ -8,7 +8,7 @@ use std::{
 use opus_config::wall_clock::since_1970;
 use opus_ipc::message::{
     ContentLine, EventItem, NodeDrain, NodeEvents, NodePeers, NodeStatus, PeerLine, Status,
-    Verdict, Via,
+    Verdict, Via, relay::RelayStatus,
 };
 use opus_runtime::page::words::Unit;
 use opus_text::terminal;
@@ -31,6 +31,7 @@ struct StatusDocument<'a> {
     #[serde(flatten)]
     status: &'a Status,
     hosted: &'a [ContentLine],
+    relay: Option<RelayStatus>,
 }
 
 /// Prints the node's status. The first lines give the verdict, and any cause and fix.
@@ -51,12 +52,18 @@ pub(super) async fn status(
         let now_s = since_1970().as_secs();
         // A released node lacks the method, and hosts nothing.
         let hosted = client.content(None).await.unwrap_or_default().lines;
+        let relay = client
+            .relay()
+            .await
+            .ok()
+            .filter(|relay| relay.members_max > 0);
         let document = StatusDocument {
             status: &status,
             hosted: &hosted,
+            relay,
         };
         output.result(&document, |to| {
-            show_status(to, &status, now_s)?;
+            show_status(to, &status, relay, now_s)?;
             super::hosted::show_held(to, &hosted)
         })?;
         let healthy = status.verdict == Verdict::Ok || !args.check;
@@ -136,7 +143,12 @@ fn watched(status: &Status) -> String {
 }
 
 /// `now_s`: the current time, seconds since 1970.
-fn show_status(to: &mut dyn Write, status: &Status, now_s: u64) -> io::Result<()> {
+fn show_status(
+    to: &mut dyn Write,
+    status: &Status,
+    relay: Option<RelayStatus>,
+    now_s: u64,
+) -> io::Result<()> {
     writeln!(to, "{}", verdict(status))?;
     if let Some(cause) = &status.cause {
         writeln!(to, "  cause    {}", terminal::line(cause))?;
@@ -154,6 +166,21 @@ fn show_status(to: &mut dyn Write, status: &Status, now_s: u64) -> io::Result<()
     }
     if let Some(nodes) = &status.nodes {
         writeln!(to, "  nodes    {}", node_count(nodes))?;
+    }
+    if let Some(RelayStatus {
+        members,
+        members_max,
+        circuits,
+        circuits_max,
+        ..
+    }) = relay
+    {
+        let room = members_max.saturating_sub(members);
+        writeln!(
+            to,
+            "  relay    {members} members, room for {room} more; {circuits} of {circuits_max} \
+             circuits"
+        )?;
     }
     writeln!(to, "  socket   {}", terminal::line(&status.socket))?;
     if let Some(page) = &status.page {

@@ -39,7 +39,7 @@ pub(super) fn print(config: &Config, identity: &Identity, fresh: bool, page: Opt
     write_stderr(tracing::Level::INFO, lines.join("\n").trim_end(), &fields);
 }
 
-/// `home: 100 connections, 10 Mbit/s up, 50 down, 500 GiB a month`, and any exemption.
+/// `home: 2048 connections, 10 Mbit/s up, 50 down, 500 GiB a month`, and any exemption.
 fn limits(config: &Config) -> String {
     let limits = &config.limits;
     let up = limits.up_bits_per_s.map(show_rate);

@@ -8,7 +8,7 @@ use opus_core::Seed;
 use opus_model::money::micro;
 use opus_runtime::{Handle, MachineConfigs, Parts, Runtime, admission::Gatekeeper, limits};
 use opus_transport::net::{
-    Guard, NetOptions, PublicQuota,
+    Guard, NetOptions,
     addr::Policy,
     datagrams::{DatagramTransport, Socket},
     limits::{AddressLimits, Lists},
@@ -158,9 +158,9 @@ fn net_options(config: &Config) -> NetOptions {
         autonat_server: config.net.nat.autonat_server,
         relay_client: config.net.nat.relay_client,
         relay_server: config.net.nat.relay_server,
-        lending: match config.profile {
-            Profile::Server => PublicQuota::SERVER,
-            Profile::Home | Profile::Isolated => PublicQuota::HOME,
+        dial_backs_per_s: match config.profile {
+            Profile::Server => 5,
+            Profile::Home | Profile::Isolated => 1,
         },
         home: config.net.private_addresses == PrivateAddresses::Own,
         hide_listen_addresses: config.profile == Profile::Home && !config.is_loopback_only(),

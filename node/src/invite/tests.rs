@@ -155,7 +155,7 @@ fn proposals_are_compared_with_the_defaults() {
         ("limits.up=11Mbit/s", true),
         ("limits.up=10Mbit/s", false),
         ("limits.month=none", true),
-        ("limits.connections=101", true),
+        ("limits.connections=2049", true),
         ("limits.disk=1MB", false),
         ("carry=all", false),
         ("apps.run=relay", false),

@@ -4,6 +4,7 @@ pub mod addr;
 mod ahead;
 pub mod behaviour;
 pub mod book;
+mod circuit_dials;
 mod connections;
 pub mod contacts;
 pub mod contain;
@@ -27,8 +28,9 @@ pub mod upnp;
 pub use self::{
     behaviour::{
         Behaviour, BehaviourEvent, ControlEvent, KAD_RECORD_TTL, KAD_RECORDS_MAX, LinksEvent,
-        Machines, NetOptions, OpusEvent, PublicQuota, ReachEvent,
+        Machines, NetOptions, OpusEvent, ReachEvent,
     },
     connections::Connections,
+    corrected::RelayLoad,
     transport::Guard,
 };

@@ -25,6 +25,7 @@ pub(super) fn build(
     quiet_on_loopback(merged);
     derive_ping(merged);
     derive_lending(merged);
+    derive_connections(merged);
     warn_of_metrics(merged);
     default_paths(merged, directories)?;
     let owners = merged.get(&keys::CARRY_OWNERS);
@@ -107,6 +108,23 @@ fn derive_lending(merged: &mut MergedConfig) {
         if is_default(merged, &keys::CARRY) {
             merged.set(&keys::CARRY, Carry::Attached.name(), WHY);
         }
+    }
+}
+
+/// A connection takes up to 256 KiB with its buffers and circuits. An agent needs 100 of them.
+fn derive_connections(merged: &mut MergedConfig) {
+    if merged.is_from_profile(&keys::LIMITS_CONNECTIONS)
+        && !merged.is_from_profile(&keys::LIMITS_MEMORY)
+    {
+        let memory = merged.get(&keys::LIMITS_MEMORY).unwrap_or(u64::MAX);
+        let connections = u32::try_from(memory / (256 << 10))
+            .unwrap_or(u32::MAX)
+            .clamp(100, 16_384);
+        merged.set(
+            &keys::LIMITS_CONNECTIONS,
+            connections,
+            "follows from limits.memory",
+        );
     }
 }
 

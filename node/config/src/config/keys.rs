@@ -113,8 +113,8 @@ keys! {
         .profiles("512 MiB", "2 GiB", "512 MiB").live(),
         "resident memory of the node, or none";
     LIMITS_CONNECTIONS: u32 = plain("limits.connections", Count(4, 100_000))
-        .profiles("100", "500", "100").live(),
-        "established connections";
+        .profiles("2048", "8192", "2048").live(),
+        "established connections; unless set, four for each MiB of limits.memory";
     LIMITS_PER_ADDRESS: usize = plain("limits.per_address", Count(1, 100_000)).or("128").live(),
         "connections with one IP address; raise it if many nodes share one behind a router";
     LIMITS_PER_BLOCK: usize = plain("limits.per_block", Count(1, 100_000)).or("256").live(),

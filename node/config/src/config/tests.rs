@@ -62,10 +62,25 @@ fn default_profile_is_home() {
 }
 
 #[test]
+fn connections_follow_the_memory_unless_set() {
+    for (memory, connections) in [("1 MB", 100), ("512 MiB", 2_048), ("none", 16_384)] {
+        let (config, _) = of_flags(&[(&keys::LIMITS_MEMORY, memory.into())]).unwrap();
+        assert_eq!(config.limits.connections, connections);
+    }
+
+    let (config, _) = of_flags(&[
+        (&keys::LIMITS_MEMORY, "1 GiB".into()),
+        (&keys::LIMITS_CONNECTIONS, 7.into()),
+    ])
+    .unwrap();
+    assert_eq!(config.limits.connections, 7);
+}
+
+#[test]
 fn profiles_have_their_documented_values() {
     let of = |name: &str| of_flags(&[(&keys::PROFILE, name.into())]).unwrap().0;
     let server = of("server");
-    assert_eq!(server.limits.connections, 500);
+    assert_eq!(server.limits.connections, 8_192);
     assert_eq!(server.net.kademlia, Kademlia::Server);
     assert_eq!(server.net.private_addresses, PrivateAddresses::Never);
     assert!(!server.net.mdns && server.net.nat.autonat_server && server.net.nat.relay_server);

@@ -13,6 +13,7 @@ use crate::{
         Shares, TunnelOpen, TunnelOpened, TunnelPermit,
         frame::Named,
         network::{NetworkUpdate, NetworkView},
+        relay::RelayStatus,
         survey::{NodePing, OverlayTree, Pinged},
     },
     method::AddedMethod,
@@ -83,6 +84,11 @@ impl Client {
     /// Measures the path to another node. Fails with `deadline` if that node does not reply.
     pub async fn ping(&self, params: &NodePing) -> Result<Pinged, CallError> {
         self.call_added(AddedMethod::NodePing, params).await
+    }
+
+    /// Calls `node.relay`.
+    pub async fn relay(&self) -> Result<RelayStatus, CallError> {
+        self.call_added(AddedMethod::NodeRelay, &Empty {}).await
     }
 
     /// Passes pieces of a hosted application to the node.

@@ -13,6 +13,7 @@ use crate::{
         Reported, ResolveParams, Resolved, RouteList, SendParams, Sent, ShareKeep, ShareLine,
         ShareStop, Shares, TunnelForward, TunnelOpen, TunnelPermit,
         network::{NetworkUpdate, NetworkView},
+        relay::RelayStatus,
         survey::{NodePing, OverlayTree, Pinged},
     },
     method::{AddedMethod, Method, for_each_added_method},
@@ -120,6 +121,7 @@ impl Extended {
             | Self::NetworkUpdate(..)
             | Self::NameList(..)
             | Self::NodePing(..)
+            | Self::NodeRelay(..)
             | Self::NameForget(..) => None,
         }
     }

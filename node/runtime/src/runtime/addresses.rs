@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 use libp2p::{
     Multiaddr, PeerId, autonat, core::transport::ListenerId, kad, multiaddr::Protocol, relay,
 };
-use opus_core::{NodeId, Rng, Time};
+use opus_core::{HomeRouter, NodeId, Rng, Time};
 use opus_dicast::Command;
 use opus_transport::net::{
     addr::{self, Policy, Reach, Stack, ip_of, is_global, is_relayed, own_subnets, reach_of},
@@ -186,7 +186,7 @@ impl Addresses {
         let hints = opus_probe::Command::Hints(topology::hints(&addresses, provider));
         ctx.behaviour().opus.probe.command(hints);
         let port = ctx.datagrams.as_ref().map(Datagrams::port);
-        let hint = addr::hint_of(&addresses, port);
+        let hint = addr::own_hint(home_router(ctx, &addresses), &addresses, port);
         if hint == ctx.hint {
             return;
         }
@@ -362,6 +362,25 @@ pub(super) fn listening(ctx: &RuntimeCtx) -> Vec<Multiaddr> {
     let me = ctx.peer_id();
     let full = |address: &Multiaddr| addr::without_peer(address.clone()).with(Protocol::P2p(me));
     ctx.swarm.listeners().map(full).collect()
+}
+
+/// The router in front of this node, if all its `advertised` addresses are circuits.
+fn home_router(ctx: &RuntimeCtx, advertised: &[Multiaddr]) -> Option<HomeRouter> {
+    if advertised.is_empty() || !advertised.iter().all(is_relayed) {
+        return None;
+    }
+
+    let listeners = ctx.swarm.listeners().filter(|address| !is_relayed(address));
+    let ports: BTreeSet<u16> = listeners.filter_map(addr::port_of).collect();
+    if ctx
+        .peers
+        .ports_at_relays()
+        .any(|port| ports.contains(&port))
+    {
+        Some(HomeRouter::KeepsPorts)
+    } else {
+        Some(HomeRouter::ChangesPorts)
+    }
 }
 
 /// Updates the dial policy. A node that listens only on loopback dials only loopback, and a home

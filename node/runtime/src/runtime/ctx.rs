@@ -241,6 +241,10 @@ impl RuntimeCtx {
         for address in addr::addresses_of(&contact.hint) {
             known |= self.learn(peer, &address, AddressSource::Remote);
         }
+        if known {
+            self.book_mut()
+                .set_behind_router(&peer, contact.is_behind_router());
+        }
         let (now, places) = (self.clock.now(), addr::datagram_addresses_of(&contact.hint));
         self.book_mut().learn_datagram_addresses(now, peer, places);
         known

@@ -24,13 +24,13 @@ use opus_swarm::{
 use opus_transport::net::addr::{ip_of, is_relayed, relay_of, twin_of, without_peer};
 use opus_tunnel::{Carrier, Connection, PathAction, Slot};
 
-use super::{bootstrap::innermost, ctx::RuntimeCtx, event_log::Level};
+use super::{bootstrap::innermost, ctx::RuntimeCtx};
 
 /// Minimum interval between two dials of one kind to one peer.
 const DIAL_INTERVAL: Duration = Duration::from_secs(2);
 /// The same for lookups in Kademlia, and the lifetime of all entries.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
-/// Dials of all tunnels per second, and at once. They leave a third of the 64 pending dials free.
+/// Dials of all tunnels per second, and at once. They leave two thirds of the pending dials free.
 const DIALS_PER_S: u32 = 3;
 const DIALS_BURST: u32 = 12;
 /// Relays through which a peer is dialled: its own, and then others, to which it may have moved.
@@ -48,7 +48,6 @@ pub(super) struct Redials {
     dials: Bucket,
     /// The last peer to which a relay has denied a circuit.
     relay_full: Option<(PeerId, Time)>,
-    warn_at: Time,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,7 +87,6 @@ impl Redials {
             last: BTreeMap::new(),
             dials: Bucket::new(DIALS_PER_S, DIALS_BURST),
             relay_full: None,
-            warn_at: Time::ZERO,
         }
     }
 
@@ -114,16 +112,6 @@ impl Redials {
                 .any(|(_, error)| has_cause(error, "resource limit"))
         {
             self.relay_full = Some((peer, now));
-        }
-    }
-
-    /// Logs that this node's own relay is full, at most once a minute.
-    pub(super) fn on_circuit_denied(&mut self, ctx: &RuntimeCtx) {
-        if ctx.now() >= self.warn_at {
-            self.warn_at = ctx.now() + REPORT_TIME;
-            let msg = "denied a circuit between two other nodes, because this relay is at its \
-                       limit; use the profile `server`, or add a public node";
-            ctx.log.record(Level::Warn, "limits", msg.to_owned());
         }
     }
 
@@ -422,7 +410,7 @@ pub(crate) fn full_relay(peer: PeerId) -> (String, &'static str) {
     let cause = format!("there is no path to {peer}, because its circuit relay is full");
     (
         cause,
-        "add a public node with the profile `server`, or forward the node's port at a router",
+        "run `opus-node status` at the public node, or forward the node's port at a router",
     )
 }
 

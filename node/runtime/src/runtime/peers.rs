@@ -42,9 +42,12 @@ pub(super) struct PeerConnection {
     pub(super) route: Option<Route>,
     /// Public IP address of this node, as the peer observes it on this connection.
     pub(super) observed: Option<IpAddr>,
+    /// The port that goes with it.
+    pub(super) observed_port: Option<u16>,
 }
 
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent protocols")]
 pub(super) struct ConnectedPeer {
     pub(super) connections: FlatMap<ConnectionId, PeerConnection>,
     pub(super) ping: Option<Duration>,
@@ -53,6 +56,8 @@ pub(super) struct ConnectedPeer {
     pub(super) supports_dicast: bool,
     /// Whether it is a circuit relay, which implies that it is proven public.
     pub(super) is_relay: bool,
+    /// Whether it accepts circuits, and has no role of a public node.
+    pub(super) needs_relay: bool,
     /// Whether it tests the reachability of others.
     pub(super) is_autonat_server: bool,
 }
@@ -133,6 +138,23 @@ impl PeerTable {
             let dialled = direct.is_dialled.then(|| direct.address.clone());
             Some((*peer, state.ping, dialled))
         })
+    }
+
+    /// The ports of this node that its relays observe.
+    pub(super) fn ports_at_relays(&self) -> impl Iterator<Item = u16> {
+        let relays = self.peers.values().filter(|state| state.is_relay);
+        relays
+            .flat_map(ConnectedPeer::direct)
+            .filter_map(|end| end.observed_port)
+    }
+
+    /// Number of public IP addresses behind which a connected peer needs a relay.
+    pub(super) fn homes(&self) -> usize {
+        let peers = self.peers.values().filter(|state| state.needs_relay);
+        let ends = peers.filter_map(|state| state.direct().find(|end| is_global(&end.address)));
+        ends.filter_map(|end| ip_of(&end.address))
+            .collect::<BTreeSet<_>>()
+            .len()
     }
 
     /// Whether a peer that is connected directly reports that it does not relay.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use libp2p::Swarm;
 use opus_core::{NodeId, OverlayId, Seed};
+use opus_ipc::message::relay::RelayStatus;
 use opus_stack::wiring::Wiring;
 use opus_transport::{
     data::Data,
@@ -28,6 +29,7 @@ use super::{
     limits::LimitState,
     market::Market,
     paths::{PathControl, Redials},
+    relaying::{RelayProblem, Relaying},
     replicas::Replicas,
     routes::Routes,
 };
@@ -51,6 +53,7 @@ pub struct Core {
     routes: Routes,
     replicas: Replicas,
     redials: Redials,
+    relaying: Relaying,
     endpoints: Endpoints,
     downloads: Downloads,
     attachments: Attachments,
@@ -82,6 +85,7 @@ impl Core {
             routes: Routes::new(rng("routes")),
             replicas: Replicas::default(),
             redials: Redials::new(),
+            relaying: Relaying::default(),
             endpoints: Endpoints::new(secret),
             downloads: Downloads::default(),
             attachments: Attachments::default(),
@@ -127,6 +131,31 @@ impl Core {
         self.health.poll(&self.ctx);
         self.limits.account(&self.ctx);
         self.redials.expire(self.ctx.now());
+        self.poll_relay();
+    }
+
+    /// The use of the circuit relay; `None` unless this node is public.
+    pub(crate) fn relay_status(&mut self) -> Option<RelayStatus> {
+        self.poll_relay();
+        self.is_public().then(|| self.relaying.status(&self.ctx))
+    }
+
+    /// The reason why members lack this node's relay, if they do.
+    pub(crate) fn relay_problem(&self) -> Option<RelayProblem> {
+        if self.is_public() {
+            self.relaying.problem(&self.ctx)
+        } else {
+            None
+        }
+    }
+
+    fn poll_relay(&mut self) {
+        let is_public = self.is_public();
+        self.relaying.poll(&mut self.ctx, is_public);
+    }
+
+    fn is_public(&self) -> bool {
+        self.addresses.reach(&self.ctx) == Reachability::Yes
     }
 
     /// Samples the counters of the flows, and drops unused member lists.
@@ -138,7 +167,7 @@ impl Core {
     /// Polls the wiring, between reading the clients' counters and passing on its results.
     pub(super) fn tick_wiring(&mut self) {
         self.sync_charter();
-        let is_public = self.addresses.reach(&self.ctx) == Reachability::Yes;
+        let is_public = self.is_public();
         let relays = self.addresses.reserved_relays();
         let connectivity = self.helpers.connectivity(&self.ctx, is_public, &relays);
         self.routes.collect_lookups(&mut self.wiring.subscriptions);

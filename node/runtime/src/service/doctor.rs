@@ -127,6 +127,9 @@ fn network_checks(core: &mut Core) -> Vec<Check> {
         good("reach")
     };
     let limits = limits_check(core);
+    let relay = core
+        .relay_problem()
+        .map(|problem| bad("relay", problem.cause, problem.fix));
     let twin = core
         .duplicate_identity()
         .map(|(cause, fix)| bad("unique", cause.to_owned(), fix.to_owned()));
@@ -134,6 +137,8 @@ fn network_checks(core: &mut Core) -> Vec<Check> {
         twin.unwrap_or_else(|| good("unique")),
         ports,
         peers,
+        // A missing relay also splits the tree.
+        relay.unwrap_or_else(|| good("relay")),
         tree,
         reach,
         overlays::check(core),

@@ -4,6 +4,7 @@
 use opus_apps::AppRef;
 use opus_ipc::message::{
     Code, Fault, NodeTraffic, Role, Status, Traffic, TrafficLine, UplinkStatus, Verdict,
+    relay::RelayStatus,
 };
 
 use super::{
@@ -78,6 +79,14 @@ pub(super) async fn status(
         }
     };
     Ok(ctx.handle.ask(read).await?)
+}
+
+pub(super) async fn relay(ctx: &ServiceCtx) -> Result<RelayStatus, Fault> {
+    Ok(ctx
+        .handle
+        .ask(Core::relay_status)
+        .await?
+        .unwrap_or_default())
 }
 
 fn uplink(core: &Core) -> UplinkStatus {

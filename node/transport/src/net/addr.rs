@@ -9,7 +9,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use libp2p::{Multiaddr, PeerId, multiaddr::Protocol};
-use opus_core::Hint;
+use opus_core::{Hint, HomeRouter};
 
 /// Maximum addresses per hint.
 const HINT_ADDRESSES_MAX: usize = 2;
@@ -21,7 +21,12 @@ const PORT_MARK: u8 = 255;
 /// Encodes up to two length-prefixed addresses without their `/p2p` part, followed by the datagram
 /// port, if any.
 pub fn hint_of(addresses: &[Multiaddr], port: Option<u16>) -> Hint {
-    let mut bytes = Vec::new();
+    own_hint(None, addresses, port)
+}
+
+/// Like [`hint_of`], for this node itself, which knows whether it is behind a router.
+pub fn own_hint(router: Option<HomeRouter>, addresses: &[Multiaddr], port: Option<u16>) -> Hint {
+    let mut bytes = router.map(Hint::behind).unwrap_or_default().0.into_vec();
     let tail = port.map(|port| [&[PORT_MARK], &port.to_be_bytes()[..]].concat());
     let tail = tail.unwrap_or_default();
     for address in addresses.iter().take(HINT_ADDRESSES_MAX) {
@@ -468,5 +473,25 @@ mod tests {
     fn loopback_node_dials_only_loopback() {
         assert!(Policy::LoopbackOnly.allows(&addr("/ip4/127.0.0.1/udp/1/quic-v1")));
         assert!(!Policy::LoopbackOnly.allows(&addr("/ip4/203.0.113.9/tcp/1")));
+    }
+
+    #[test]
+    fn mark_of_a_router_displaces_no_address() {
+        let circuit = |ip| {
+            format!(
+                "/ip4/{ip}/tcp/4801/p2p/{}/p2p-circuit",
+                opus_swarm::peer_id(&opus_core::NodeId([1; 32]))
+            )
+            .parse()
+            .unwrap()
+        };
+        let addresses: [Multiaddr; 2] = ["11.0.0.1", "11.0.1.1"].map(circuit);
+
+        for router in [HomeRouter::KeepsPorts, HomeRouter::ChangesPorts] {
+            let hint = own_hint(Some(router), &addresses, Some(4802));
+
+            assert_eq!(hint.router(), Some(router));
+            assert_eq!(read(&hint), (addresses.to_vec(), Some(4802)));
+        }
     }
 }

@@ -26,7 +26,7 @@ use opus_swarm::{Clock, Quiet, frames, streams};
 use super::{
     addr::peer_of,
     book::{AddressBook, AddressSource},
-    corrected::{BestListeners, BoundedPunches, Corrected, DirectedTests, ReservationQuota},
+    corrected::{BestListeners, BoundedPunches, BoundedRelay, Corrected, DirectedTests},
     limits,
     peers::{self, MeshConfig},
     protocols::{
@@ -104,7 +104,7 @@ pub struct Reach {
     autonat_v2: Optional<autonat::v2::server::Behaviour<opus_core::Rng>>,
     relay_client: Optional<relay::client::Behaviour>,
     /// Enabled while this node is verified as public.
-    pub relay_server: Optional<Corrected<ReservationQuota>>,
+    pub relay_server: Optional<Corrected<BoundedRelay>>,
     dcutr: Optional<Corrected<BoundedPunches>>,
 }
 
@@ -139,32 +139,6 @@ pub struct Opus {
     pub direct: streams::Behaviour,
     /// Requests for the tree of an overlay.
     pub survey: streams::Behaviour,
-}
-
-/// Limits on the services of a verified public node to nodes behind NATs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PublicQuota {
-    /// Reservations: one idle connection each.
-    pub reservations: usize,
-    /// Maximum concurrent circuits. The meter limits their bytes.
-    pub circuits: usize,
-    /// Dial-backs per second for the reachability tests of other nodes.
-    pub dial_backs_per_s: usize,
-}
-
-impl PublicQuota {
-    /// The quota of a home node.
-    pub const HOME: Self = Self {
-        reservations: 32,
-        circuits: 16,
-        dial_backs_per_s: 1,
-    };
-    /// The quota of a server.
-    pub const SERVER: Self = Self {
-        reservations: 256,
-        circuits: 128,
-        dial_backs_per_s: 5,
-    };
 }
 
 /// Substreams of a tunnel session: two lanes, and the stripes for datagrams.
@@ -209,15 +183,15 @@ pub struct NetOptions {
     pub relay_client: bool,
     /// Act as a circuit relay while this node is verified as public.
     pub relay_server: bool,
-    /// Limits on these services to other nodes.
-    pub lending: PublicQuota,
+    /// Dial-backs per second for the reachability tests of other nodes.
+    pub dial_backs_per_s: usize,
     /// Whether the node is behind a home router, and may dial private addresses in its own subnets.
     pub home: bool,
     /// Advertise only confirmed addresses to peers.
     pub hide_listen_addresses: bool,
     /// The operator's lists.
     pub lists: limits::Lists,
-    /// Timeout for unused connections.
+    /// Timeout for unused connections. It is short, because each circuit takes a place at a relay.
     pub idle_timeout: Duration,
     /// Interval between identify requests.
     pub identify_interval: Duration,
@@ -242,11 +216,11 @@ impl NetOptions {
             autonat_server: false,
             relay_client: false,
             relay_server: false,
-            lending: PublicQuota::HOME,
+            dial_backs_per_s: 1,
             home: false,
             hide_listen_addresses: false,
             lists: limits::Lists::default(),
-            idle_timeout: Duration::from_secs(60),
+            idle_timeout: Duration::from_secs(15),
             identify_interval: Duration::from_secs(300),
         }
     }
@@ -360,14 +334,15 @@ impl Behaviour {
                 .then(|| autonat::v2::server::Behaviour::new(rng("autonat-server")))
                 .map(Quiet::new)
                 .into(),
+            // libp2p would keep each circuit open for good, unless three punches fail.
             dcutr: relay_client
                 .is_some()
-                .then(|| Quiet::new(BoundedPunches::dcutr(me)))
+                .then(|| Quiet::passive(BoundedPunches::dcutr(me)))
                 .into(),
             relay_client: relay_client.map(circuit_client).into(),
             relay_server: options
                 .relay_server
-                .then(|| Quiet::new(circuit_relay(me, options.lending)))
+                .then(|| Quiet::new(circuit_relay(me)))
                 .into(),
         };
         let opus = Opus {
@@ -422,14 +397,14 @@ fn address_book(me: PeerId, options: &NetOptions, guard: &Guard, clock: Clock) -
 fn connection_limits_of(options: &NetOptions) -> connection_limits::ConnectionLimits {
     connection_limits::ConnectionLimits::default()
         .with_max_pending_incoming(Some(256))
-        .with_max_pending_outgoing(Some(64))
+        .with_max_pending_outgoing(Some(128))
         .with_max_established(Some(options.connections_max))
         // TCP, QUIC, and up to four circuits after both ends have searched for a path.
         .with_max_established_per_peer(Some(6))
 }
 
 fn autonat_of(me: PeerId, options: &NetOptions) -> Corrected<DirectedTests> {
-    let quota = options.lending.dial_backs_per_s;
+    let quota = options.dial_backs_per_s;
     DirectedTests::autonat(me, if options.autonat_server { quota } else { 0 })
 }
 
@@ -440,15 +415,13 @@ pub(super) fn circuit_client(client: relay::client::Behaviour) -> Quiet<relay::c
 
 /// Creates the circuit relay, disabled until this node is verified as public. The rate limits allow
 /// many nodes behind one address to restart together.
-fn circuit_relay(me: PeerId, lending: PublicQuota) -> Corrected<ReservationQuota> {
+fn circuit_relay(me: PeerId) -> Corrected<BoundedRelay> {
     const BURST: NonZeroU32 = NonZeroU32::new(60).expect("60 is not 0");
+    const BURST_CIRCUITS: NonZeroU32 = NonZeroU32::new(256).expect("256 is not 0");
     const BURST_IP: NonZeroU32 = NonZeroU32::new(512).expect("512 is not 0");
     let config = relay::Config {
-        max_reservations: lending.reservations,
         max_reservations_per_peer: 2,
         reservation_rate_limiters: Vec::new(),
-        max_circuits: lending.circuits,
-        max_circuits_per_peer: (lending.circuits / 4).max(4),
         // No caps. A circuit ends with either connection, or when its nodes stop using it.
         max_circuit_duration: Duration::from_secs(u32::MAX.into()),
         max_circuit_bytes: 0,
@@ -458,9 +431,9 @@ fn circuit_relay(me: PeerId, lending: PublicQuota) -> Corrected<ReservationQuota
     let config = config
         .reservation_rate_per_peer(BURST, Duration::from_secs(10))
         .reservation_rate_per_ip(BURST_IP, Duration::from_secs(1))
-        .circuit_src_per_peer(BURST, Duration::from_secs(1))
-        .circuit_src_per_ip(BURST_IP, Duration::from_secs(1));
-    let mut relay = ReservationQuota::relay(me, config);
+        .circuit_src_per_peer(BURST_CIRCUITS, Duration::from_millis(200))
+        .circuit_src_per_ip(BURST_IP, Duration::from_millis(50));
+    let mut relay = BoundedRelay::relay(me, config);
     relay.set_status(Some(relay::Status::Disable));
     relay
 }

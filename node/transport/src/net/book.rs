@@ -44,9 +44,22 @@ struct Entry {
     learned: Vec<Learned>,
     /// Datagram addresses allowed by the policy, newest last; at most [`DATAGRAM_ADDRESSES_MAX`].
     datagram_addresses: Vec<SocketAddr>,
+    /// Whether its hint or the last dial showed that it takes a circuit.
+    is_behind_router: bool,
     last_seen: Time,
     failures: u32,
     retry_at: Time,
+}
+
+impl Entry {
+    /// Whether a dial is likely to succeed without a circuit, or the operator has asked for it.
+    fn is_dialable(&self) -> bool {
+        let is_direct = |learned: &Learned| {
+            !is_relayed(&learned.address)
+                && (!self.is_behind_router || learned.source == AddressSource::Local)
+        };
+        !self.configured.is_empty() || self.learned.iter().any(is_direct)
+    }
 }
 
 /// Addresses by peer.
@@ -263,12 +276,26 @@ impl AddressBook {
         }
     }
 
-    /// Peers that have an address and are not in backoff, each with whether it is configured.
+    /// Records whether `peer` takes a circuit, whatever its other addresses are.
+    pub fn set_behind_router(&mut self, peer: &PeerId, is_behind_router: bool) {
+        if let Some(entry) = self.entries.get_mut(peer) {
+            entry.is_behind_router = is_behind_router;
+        }
+    }
+
+    /// Whether the operator has configured an address of `peer`.
+    pub fn is_configured(&self, peer: &PeerId) -> bool {
+        self.entries
+            .get(peer)
+            .is_some_and(|entry| !entry.configured.is_empty())
+    }
+
+    /// Peers that need no circuit and are not in backoff, each with whether it is configured.
     pub fn dialable(&self, now: Time) -> impl Iterator<Item = (&PeerId, bool)> {
         self.entries
             .iter()
             .filter(move |(_, entry)| entry.retry_at <= now)
-            .filter(|(_, entry)| !(entry.configured.is_empty() && entry.learned.is_empty()))
+            .filter(|(_, entry)| entry.is_dialable())
             .map(|(peer, entry)| (peer, !entry.configured.is_empty()))
     }
 }
@@ -391,5 +418,25 @@ mod tests {
         assert!(dialable(&book, Time::from_secs(60)));
         book.connected(Time::ZERO, &peer);
         assert!(dialable(&book, Time::ZERO));
+    }
+
+    #[test]
+    fn mesh_dials_no_peer_that_takes_a_circuit() {
+        let mut book = AddressBook::new(PeerId::random(), Policy::Any);
+        let peer = PeerId::random();
+        let mut learn = |address: &str, source, is_behind_router| {
+            book.learn(Time::ZERO, peer, address.parse().unwrap(), source);
+            book.set_behind_router(&peer, is_behind_router);
+            book.dialable(Time::ZERO).count()
+        };
+        let circuit = format!("/ip4/11.0.0.1/tcp/1/p2p/{}/p2p-circuit", PeerId::random());
+
+        assert_eq!(learn(&circuit, AddressSource::Remote, false), 0);
+        assert_eq!(learn("/ip6/3fff::1/tcp/1", AddressSource::Remote, false), 1);
+        assert_eq!(learn(&circuit, AddressSource::Remote, true), 0);
+        assert_eq!(
+            learn("/ip4/192.168.1.2/tcp/1", AddressSource::Local, true),
+            1
+        );
     }
 }

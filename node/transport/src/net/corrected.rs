@@ -17,8 +17,9 @@ use libp2p::{
     },
 };
 
+pub use self::relay::RelayLoad;
 pub(super) use self::{
-    autonat::DirectedTests, dcutr::BoundedPunches, identify::BestListeners, relay::ReservationQuota,
+    autonat::DirectedTests, dcutr::BoundedPunches, identify::BestListeners, relay::BoundedRelay,
 };
 
 mod autonat;
@@ -41,8 +42,23 @@ pub trait Correction: 'static {
         true
     }
 
+    /// Takes an output that has not passed. By default, it is dropped.
+    fn withhold(&mut self, _: Output<Self::Inner>) {}
+
+    /// Returns a withheld output whose turn has come.
+    fn release(&mut self) -> Option<Output<Self::Inner>> {
+        None
+    }
+
     /// The behaviour is about to receive an event of this connection.
-    fn before_handler_event(&mut self, _: &mut Self::Inner, _: PeerId, _: ConnectionId) {}
+    fn before_handler_event(
+        &mut self,
+        _: &mut Self::Inner,
+        _: PeerId,
+        _: ConnectionId,
+        _: &THandlerOutEvent<Self::Inner>,
+    ) {
+    }
 
     /// The behaviour has no output left.
     fn on_idle(&mut self, _: &mut Self::Inner) {}
@@ -136,7 +152,7 @@ impl<C: Correction> NetworkBehaviour for Corrected<C> {
         event: THandlerOutEvent<Self>,
     ) {
         self.correction
-            .before_handler_event(&mut self.inner, peer, id);
+            .before_handler_event(&mut self.inner, peer, id, &event);
         self.inner.on_connection_handler_event(peer, id, event);
     }
 
@@ -148,7 +164,12 @@ impl<C: Correction> NetworkBehaviour for Corrected<C> {
             if self.correction.passes_output(&mut self.inner, &output) {
                 return Poll::Ready(output);
             }
+            self.correction.withhold(output);
         }
+        if let Some(output) = self.correction.release() {
+            return Poll::Ready(output);
+        }
+
         self.correction.on_idle(&mut self.inner);
         Poll::Pending
     }

@@ -6,9 +6,10 @@
 //! internet providers put hundreds of customers behind one address. They apply before the Noise
 //! handshake.
 //!
-//! Loopback and in-process addresses are exempt, since they belong to the operator's own machine. A
-//! relayed connection counts towards the relay's address. Members of this node's cluster are exempt
-//! from the block limits: they often share a block, and all connect to its agent.
+//! Loopback and in-process addresses are exempt, since they belong to the operator's own machine. All
+//! circuits together get one address's share of the total, since a whole town comes through one
+//! relay. Members of this node's cluster are exempt from the block limits: they often share a
+//! block, and all connect to its agent.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -139,6 +140,8 @@ pub struct Behaviour {
     lists: Lists,
     /// Bounded by the swarm's limits on pending and established connections.
     connections: BTreeMap<ConnectionId, IpAddr>,
+    /// Inbound connections through circuit relays.
+    circuits: BTreeSet<ConnectionId>,
     /// Connections whose handshake is in progress.
     pending: BTreeSet<ConnectionId>,
     recent: VecDeque<(Time, IpAddr)>,
@@ -165,6 +168,7 @@ impl Behaviour {
             limits,
             lists,
             connections: BTreeMap::new(),
+            circuits: BTreeSet::new(),
             pending: BTreeSet::new(),
             recent: VecDeque::new(),
             expected: BTreeMap::new(),
@@ -237,7 +241,20 @@ impl Behaviour {
         result
     }
 
+    fn admit_circuit(&mut self, connection: ConnectionId, relay: &Multiaddr) -> Result<(), Denied> {
+        if self.circuits.len() >= self.limits.share
+            && let Some(ip) = ip_of(relay)
+        {
+            self.reached = Some((self.clock.now(), Denied::Share(ip)));
+            return Err(Denied::Share(ip));
+        }
+
+        self.circuits.insert(connection);
+        Ok(())
+    }
+
     fn remove(&mut self, connection: ConnectionId) {
+        self.circuits.remove(&connection);
         self.connections.remove(&connection);
         self.pending.remove(&connection);
     }
@@ -302,8 +319,12 @@ impl NetworkBehaviour for Behaviour {
             return Err(ConnectionDenied::new(Denied::Memory));
         }
         // For a circuit, the local address names the relay and the remote address only the peer.
-        let from = if is_relayed(local) { local } else { remote };
-        self.admit(connection, from).map_err(ConnectionDenied::new)
+        let admitted = if is_relayed(local) {
+            self.admit_circuit(connection, local)
+        } else {
+            self.admit(connection, remote)
+        };
+        admitted.map_err(ConnectionDenied::new)
     }
 
     fn handle_established_inbound_connection(
@@ -470,15 +491,19 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_circuit_counts_towards_the_address_of_its_relay() {
-        let mut behaviour = Behaviour::new(SMALL, Lists::default(), Clock::new());
+    async fn circuits_are_limited_only_by_their_share() {
+        let limits = AddressLimits {
+            share: 200,
+            ..SMALL
+        };
+        let mut behaviour = Behaviour::new(limits, Lists::default(), Clock::new());
         let relay = at("203.0.113.9").with(Protocol::P2p(PeerId::random()));
         let local = relay.with(Protocol::P2pCircuit);
-        for id in 0..5 {
+        for id in 0..=200 {
             let peer = Multiaddr::from(Protocol::P2p(PeerId::random()));
             let id = ConnectionId::new_unchecked(id);
             let admitted = behaviour.handle_pending_inbound_connection(id, &local, &peer);
-            assert_eq!(admitted.is_ok(), id < ConnectionId::new_unchecked(4));
+            assert_eq!(admitted.is_ok(), id < ConnectionId::new_unchecked(200));
         }
     }
 

@@ -6,6 +6,9 @@
 //! only while a machine wants them, which bounds their number when Kademlia and overlays contact
 //! many peers.
 //!
+//! The mesh neither dials nor keeps circuits, unless one is a bootstrap address. It keeps a punched
+//! connection only while it lacks neighbours.
+//!
 //! If a neighbour has several connections, the mesh keeps the one that messages use and lets the
 //! others time out. [`Behaviour::check`] closes unresponsive connections, which would otherwise
 //! block new dials to the peer.
@@ -75,6 +78,14 @@ struct NeighbourState {
     /// The connection that the mesh keeps open.
     kept: Option<ConnectionId>,
     wanted: bool,
+}
+
+impl NeighbourState {
+    fn is_direct(&self) -> bool {
+        self.connections
+            .iter()
+            .any(|((is_relayed, _), _)| !is_relayed)
+    }
 }
 
 /// As `opus_swarm` ranks connections: direct before relayed, dialled by the smaller identity before
@@ -238,7 +249,9 @@ impl Behaviour {
     }
 
     fn want(&mut self, peer: PeerId) {
-        if let Some(link) = self.links.get_mut(&peer) {
+        if let Some(link) = self.links.get_mut(&peer)
+            && (link.is_direct() || self.book.is_configured(&peer))
+        {
             link.wanted = true;
             keep(&mut self.actions, peer, link);
             return;
@@ -284,7 +297,19 @@ impl Behaviour {
             }
         }
         self.book.connected(now, &peer);
-        let has_capacity = self.kept() < self.config.mesh_max;
+        if wanted && end.is_relayed() && !self.book.is_configured(&peer) {
+            self.book.set_behind_router(&peer, true);
+            self.book.back_off_fully(now, &peer);
+            wanted = false;
+        }
+        let is_punched = self.links.get(&peer).is_some_and(|link| !link.is_direct());
+        let kept_max = if is_punched {
+            self.config.mesh_min
+        } else {
+            self.config.mesh_max
+        };
+        let has_capacity = !end.is_relayed() && self.kept() < kept_max;
+
         // The peer may have dialled because it lost the existing connections.
         self.check(peer);
         let rank = rank_of(end, self.book.me(), peer);
@@ -301,6 +326,7 @@ impl Behaviour {
             if link.connections.is_empty() {
                 self.links.remove(&peer);
             } else {
+                link.wanted &= link.is_direct() || self.book.is_configured(&peer);
                 keep(&mut self.actions, peer, link);
             }
         }
@@ -323,8 +349,7 @@ impl Behaviour {
         };
         self.dialling.remove(&peer);
         // A failed second dial is no evidence against the peer.
-        let is_direct = |link: &NeighbourState| link.connections.iter().any(|(rank, _)| !rank.0);
-        if !self.links.get(&peer).is_some_and(is_direct) {
+        if !self.links.get(&peer).is_some_and(NeighbourState::is_direct) {
             self.book.failed(now, &peer);
         }
     }

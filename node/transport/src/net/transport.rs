@@ -33,6 +33,7 @@ use opus_swarm::meter::{Transport::Quic, Zone};
 use self::names::Resolvers;
 use super::{
     addr::{Policy, ip_of, is_global, is_name, peer_of, without_peer},
+    circuit_dials::CircuitDials,
     connections::{Connections, Dial},
     contacts::DialledHosts,
     limits::Lists,
@@ -43,8 +44,8 @@ use crate::traffic::{Ports, Traffic, metered};
 
 mod names;
 
-/// Maximum QUIC streams per connection.
-const QUIC_STREAMS_MAX: u32 = 128;
+/// Maximum QUIC streams per connection, as in yamux. Each circuit takes one.
+const QUIC_STREAMS_MAX: u32 = 512;
 /// QUIC receive windows per substream and per connection, bytes. 4 MiB sustain 330 Mbit/s at a
 /// round trip of 100 ms.
 const QUIC_WINDOWS: (u32, u32) = (4 << 20, 6 << 20);
@@ -244,18 +245,26 @@ pub fn real(
         resolvers,
     }
     .boxed();
-    let client = relayed.then(|| relay::client::new(keypair.public().to_peer_id()));
-    let (transport, client) = match client {
-        None => (transport, None),
-        Some((circuits, client)) => {
-            let circuits = TransportTimeout::new(secure(circuits, keypair)?, CONNECT_MAX);
-            let both = circuits
-                .or_transport(transport)
-                .map(|either, _| either.into_inner());
-            (both.boxed(), Some(client))
-        }
-    };
-    Ok((transport, client))
+    if !relayed {
+        return Ok((transport, None));
+    }
+
+    let (transport, client) = with_circuits(transport, keypair)?;
+    Ok((transport, Some(client)))
+}
+
+/// Adds connections through circuit relays to `transport`.
+pub fn with_circuits(
+    transport: Connections,
+    keypair: &identity::Keypair,
+) -> Result<(Connections, relay::client::Behaviour), TransportFailure> {
+    let (circuits, client) = relay::client::new(keypair.public().to_peer_id());
+    let circuits = secure(CircuitDials::new(circuits), keypair)?;
+
+    let both = TransportTimeout::new(circuits, CONNECT_MAX)
+        .or_transport(transport)
+        .map(|either, _| either.into_inner());
+    Ok((both.boxed(), client))
 }
 
 /// TCP, and QUIC unless a private network key excludes it.

@@ -22,7 +22,7 @@ use crate::runtime::{ctx::RuntimeCtx, peers::PeerConnection};
 /// Maximum ports in one request.
 const PORTS_MAX: usize = 4;
 /// Waits after the first, second and later dials for a family without a server. A server that
-/// awaits a dial-back refuses a dial. An unused connection lasts a minute.
+/// awaits a dial-back refuses a dial. An unused connection soon ends.
 const CONNECT_WAITS_S: [u64; 3] = [5, 15, 75];
 
 /// Starts tests, and connects to servers for the address family that has too few.

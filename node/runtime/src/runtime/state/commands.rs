@@ -190,6 +190,7 @@ impl Core {
         let accepts = is_open && lending.restraint == Restraint::None;
         self.ctx.guard.traffic().refuse_circuits(!continues);
         self.addresses.allow_circuits(&mut self.ctx, accepts);
+        self.relaying.set_carry(lending.carry);
         self.limits.allow_programs(permits.programs_may_send);
         if !permits.programs_may_send {
             self.end_metered_sinks();
@@ -251,6 +252,7 @@ impl Core {
         }
         self.ctx.options.bootstrap = options.bootstrap;
         self.ctx.options.lists = options.lists;
+        self.ctx.options.connections_max = options.connections_max;
     }
 
     /// Dials an address that the operator has configured.

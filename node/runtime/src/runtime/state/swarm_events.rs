@@ -98,6 +98,7 @@ impl Core {
                 ..
             } => {
                 tracing::debug!(%send_back_addr, %error, "incoming connection failed");
+                self.relaying.on_incoming_failed(&self.ctx, &error);
             }
             _ => {}
         }
@@ -124,6 +125,7 @@ impl Core {
             is_dialled: end.is_dialer(),
             route: (!end.is_relayed()).then(|| traffic.route_of(end.get_remote_address())),
             observed: None,
+            observed_port: None,
         };
         self.ctx.peers.insert(peer, connection, end);
         self.addresses.refresh_seclusion(&mut self.ctx);
@@ -220,10 +222,6 @@ impl Core {
                     self.ctx.log.record(Level::Info, "reach", msg);
                 }
             }
-            ReachEvent::RelayServer(relay::Event::CircuitReqDenied {
-                status: relay::StatusCode::ResourceLimitExceeded,
-                ..
-            }) => self.redials.on_circuit_denied(&self.ctx),
             ReachEvent::Mdns(mdns::Event::Expired(_))
             | ReachEvent::AutonatV2(_)
             | ReachEvent::RelayClient(_)
@@ -258,24 +256,28 @@ impl Core {
             }
             return;
         }
-        let mut source = AddressSource::Remote;
-        if let Some(link) = self.ctx.peers.get_mut(&peer_id) {
-            link.version = info.agent_version.chars().take(64).collect();
-            link.is_relay = info.protocols.contains(&RELAY_PROTOCOL);
-            link.is_autonat_server = info.protocols.contains(&autonat::v1::DEFAULT_PROTOCOL_NAME);
-            if let Some(end) = link.connections.get_mut(&connection_id) {
-                let observed = Some(&info.observed_addr).filter(|_| !end.is_relayed);
-                end.observed = observed.filter(|at| is_global(at)).and_then(ip_of);
-                if !end.is_relayed && !is_global(&end.address) {
-                    source = AddressSource::Local;
-                }
-            }
-        }
         let supports_kad = self.ctx.behaviour().reach.kad.as_ref().is_some_and(|kad| {
             info.protocols
                 .iter()
                 .any(|name| kad.protocol_names().contains(name))
         });
+        let mut source = AddressSource::Remote;
+        if let Some(link) = self.ctx.peers.get_mut(&peer_id) {
+            link.version = info.agent_version.chars().take(64).collect();
+            link.is_relay = info.protocols.contains(&RELAY_PROTOCOL);
+            link.needs_relay = info.protocols.contains(&relay::STOP_PROTOCOL_NAME)
+                && !link.is_relay
+                && !supports_kad;
+            link.is_autonat_server = info.protocols.contains(&autonat::v1::DEFAULT_PROTOCOL_NAME);
+            if let Some(end) = link.connections.get_mut(&connection_id) {
+                let observed = Some(&info.observed_addr).filter(|_| !end.is_relayed);
+                end.observed = observed.filter(|at| is_global(at)).and_then(ip_of);
+                end.observed_port = observed.and_then(addr::port_of);
+                if !end.is_relayed && !is_global(&end.address) {
+                    source = AddressSource::Local;
+                }
+            }
+        }
         // Their order is random, and earlier releases send those of all interfaces.
         let mut addresses = info.listen_addrs;
         addresses.sort_by_key(|at| (!is_global(at), ip_of(at).is_some_and(addr::is_link_local)));

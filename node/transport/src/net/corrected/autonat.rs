@@ -10,7 +10,10 @@ use libp2p::{
     Multiaddr, PeerId,
     autonat::v1::{Behaviour, Config, Event, OutboundProbeEvent},
     core::ConnectedPoint,
-    swarm::{AddressChange, ConnectionId, DialError, FromSwarm, NetworkBehaviour, ToSwarm},
+    swarm::{
+        AddressChange, ConnectionId, DialError, FromSwarm, NetworkBehaviour, THandlerOutEvent,
+        ToSwarm,
+    },
 };
 
 use super::{Corrected, Correction, Output, ShownListeners};
@@ -96,7 +99,13 @@ impl Correction for DirectedTests {
     }
 
     /// Gives all connections to `peer` the address of the newest one.
-    fn before_handler_event(&mut self, inner: &mut Behaviour, peer_id: PeerId, _: ConnectionId) {
+    fn before_handler_event(
+        &mut self,
+        inner: &mut Behaviour,
+        peer_id: PeerId,
+        _: ConnectionId,
+        _: &THandlerOutEvent<Behaviour>,
+    ) {
         let all = self.connections.iter();
         let of_peer = all.filter(|(_, (peer, _))| *peer == peer_id);
         let Some((_, (_, new))) = of_peer.clone().next_back() else {

@@ -3,6 +3,9 @@
 //!
 //! A failed punch over TCP leaves state in the routers that also fails the next ones. Those
 //! therefore try QUIC as well, even if no peer has observed this node's UDP port.
+//!
+//! A punch that fails keeps a dial busy for ten seconds, and libp2p tries three times on each
+//! circuit. A peer with which all three have failed gets one attempt on later circuits.
 
 use std::collections::VecDeque;
 
@@ -20,6 +23,12 @@ pub(super) const ENTRIES_MAX: usize = 1_024;
 /// As many observed addresses as libp2p keeps. Overflow: the oldest is dropped.
 const CANDIDATES_MAX: usize = 20;
 
+/// Concurrent punches, a quarter of the swarm's dials. Overflow: the circuit stays a circuit.
+const RUNNING_MAX: usize = 32;
+
+/// Maximum remembered peers with failed punches. Overflow: the oldest is dropped.
+const FAILED_MAX: usize = 512;
+
 /// The state that outlives a behaviour.
 #[derive(Debug)]
 pub struct BoundedPunches {
@@ -27,7 +36,8 @@ pub struct BoundedPunches {
     candidates: VecDeque<Multiaddr>,
     entries: usize,
     quic_port: Option<u16>,
-    last_punch: Option<ConnectionId>,
+    running: Vec<ConnectionId>,
+    failed: VecDeque<PeerId>,
 }
 
 impl BoundedPunches {
@@ -38,7 +48,8 @@ impl BoundedPunches {
             candidates: VecDeque::new(),
             entries: 0,
             quic_port: None,
-            last_punch: None,
+            running: Vec::new(),
+            failed: VecDeque::new(),
         };
         Corrected::new(dcutr::Behaviour::new(me), correction)
     }
@@ -73,9 +84,16 @@ impl Correction for BoundedPunches {
         {
             self.quic_port = Some(port);
         } else if let FromSwarm::DialFailure(failed) = event
-            && self.last_punch == Some(failed.connection_id)
+            && self.running.contains(&failed.connection_id)
         {
+            self.running.retain(|&dial| dial != failed.connection_id);
             self.offer_quic(inner);
+            // libp2p starts its next attempt when it learns of the failure.
+            return failed
+                .peer_id
+                .is_none_or(|peer| !self.failed.contains(&peer));
+        } else if let FromSwarm::ConnectionEstablished(up) = event {
+            self.running.retain(|&dial| dial != up.connection_id);
         }
         // A behaviour panics at the end of a connection that is older than itself.
         let is_closed = matches!(event, FromSwarm::ConnectionClosed(_));
@@ -86,7 +104,16 @@ impl Correction for BoundedPunches {
     fn passes_output(&mut self, _: &mut Self::Inner, output: &Output<Self::Inner>) -> bool {
         if let ToSwarm::Dial { opts } = output {
             self.entries += 1;
-            self.last_punch = Some(opts.connection_id());
+            if self.running.len() >= RUNNING_MAX {
+                return false;
+            }
+            self.running.push(opts.connection_id());
+        } else if let ToSwarm::GenerateEvent(outcome) = output {
+            self.failed.retain(|&peer| peer != outcome.remote_peer_id);
+            if outcome.result.is_err() {
+                self.failed.push_front(outcome.remote_peer_id);
+                self.failed.truncate(FAILED_MAX);
+            }
         }
         true
     }

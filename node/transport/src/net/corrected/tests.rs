@@ -19,6 +19,7 @@ use libp2p::{
     },
 };
 use opus_core::Seed;
+use opus_site::circuits::RelayQuota;
 use opus_swarm::{Clock, Quiet};
 use tokio::time::{sleep, timeout};
 
@@ -57,11 +58,15 @@ async fn serve<B: NetworkBehaviour<ToSwarm: Send> + Send>(
 async fn start_relay(reservation_duration: Duration) -> Multiaddr {
     let key = Keypair::generate_ed25519();
     let config = relay::Config {
-        max_reservations: 1,
         reservation_duration,
+        circuit_src_rate_limiters: Vec::new(),
         ..relay::Config::default()
     };
-    let relay = ReservationQuota::relay(key.public().to_peer_id(), config);
+    let mut relay = BoundedRelay::relay(key.public().to_peer_id(), config);
+    relay.set_quota(RelayQuota {
+        members: 1,
+        ..RelayQuota::default()
+    });
     let (transport, _) = real(&key, None, false, Guard::new(Policy::Any, &[])).unwrap();
     let address = serve(swarm(&key, transport, relay), "/ip4/127.0.0.1/tcp/0").await;
     format!("{address}/p2p-circuit").parse().unwrap()
@@ -118,30 +123,35 @@ async fn accepts_all_circuits_that_arrive_together() {
     let circuits = start_relay(Duration::from_secs(3_600)).await;
     let mut holder = relay_client(&circuits);
     assert!(is_accepted(&mut holder).await);
-    let mut caller = relay_client(&circuits);
-    assert!(!is_accepted(&mut caller).await);
-    let address = circuits.with_p2p(*holder.local_peer_id()).unwrap();
+    let address = circuits.clone().with_p2p(*holder.local_peer_id()).unwrap();
     crate::task::spawn(holder.count());
+
+    // Both the requests of one caller and those of all callers exceed libp2p's ten.
+    let mut callers = Vec::new();
     for _ in 0..4 {
-        caller.dial(address.clone()).unwrap();
+        let mut caller = relay_client(&circuits);
+        assert!(!is_accepted(&mut caller).await);
+        for _ in 0..16 {
+            caller.dial(address.clone()).unwrap();
+        }
+        callers.push(caller);
     }
-    while caller
-        .network_info()
-        .connection_counters()
-        .num_established()
-        < 5
-    {
-        let event = caller.select_next_some().await;
+
+    let mut events = futures::stream::select_all(callers);
+    let mut established = 0;
+    while established < 4 * 16 {
+        let event = events.select_next_some().await;
         assert!(
             !matches!(event, SwarmEvent::OutgoingConnectionError { .. }),
             "{event:?}"
         );
+        established += u32::from(matches!(event, SwarmEvent::ConnectionEstablished { .. }));
     }
 }
 
 #[test]
 fn circuit_relay_sends_its_status_only_to_direct_connections() {
-    let mut relay = ReservationQuota::relay(PeerId::random(), relay::Config::default());
+    let mut relay = BoundedRelay::relay(PeerId::random(), relay::Config::default());
     for (id, local) in [(1, "/memory/1/p2p-circuit"), (2, "/memory/1")] {
         relay.on_swarm_event(FromSwarm::ConnectionEstablished(ConnectionEstablished {
             peer_id: PeerId::random(),
