@@ -7,6 +7,7 @@ mod figures;
 mod internet;
 mod lab_dicast;
 mod lab_overlay;
+mod lab_town;
 mod run;
 mod scale;
 mod up;
@@ -55,6 +56,8 @@ enum Command {
     LabDicast(lab_dicast::LabDicastArgs),
     /// Build and evaluate a tree or spanner with real nodes
     LabOverlay(lab_overlay::LabOverlayArgs),
+    /// Run a town of real nodes: a few servers, and many homes behind routers
+    LabTown(lab_town::LabTownArgs),
     /// Run a scenario in the simulator and check its expectations
     Run(run::RunArgs),
     /// Test real nodes behind home routers, with faults, in network namespaces
@@ -71,8 +74,9 @@ fn main() -> ExitCode {
         disable_huge_pages();
         return opus_node::cli::main();
     }
+    let log_variable = std::env::var_os("OPUS_LOG").map_or("RUST_LOG", |_| "OPUS_LOG");
     tracing_subscriber::fmt()
-        .with_env_filter(tracing_subscriber::EnvFilter::from_env("OPUS_LOG"))
+        .with_env_filter(tracing_subscriber::EnvFilter::from_env(log_variable))
         .with_writer(std::io::stderr)
         .init();
     let Args { command } = opus_text::terminal::arguments(Args::try_parse(), clap::Error::exit);
@@ -88,6 +92,7 @@ fn main() -> ExitCode {
         Command::Scale(args) => scale::run(&args),
         Command::LabDicast(args) => lab_dicast::run(&args),
         Command::LabOverlay(args) => lab_overlay::run(&args),
+        Command::LabTown(args) => lab_town::run(&args),
         Command::Run(args) => run::run(&args),
         #[cfg(target_os = "linux")]
         Command::Internet(args) => internet::run(&args),

@@ -5,7 +5,10 @@ use std::time::Duration;
 use opus_core::Seed;
 use opus_net::{Conditions, Topology, TransitStub, transit_stub::Parameters};
 use opus_runtime::MachineConfigs;
+use opus_site::circuits::RelayQuota;
 use opus_transport::net::peers::MeshConfig;
+
+use crate::Town;
 
 /// Settings of a lab.
 #[derive(Clone, Debug)]
@@ -30,6 +33,9 @@ pub struct LabConfig {
     pub closed: Option<ClosedLab>,
     /// Holds a data directory for each node, which hosting needs.
     pub data_dir: Option<std::path::PathBuf>,
+    /// Puts nodes behind routers, and gives all nodes a daemon's default settings. They bootstrap
+    /// at node 0, and ignore `bootstraps` and `kademlia`.
+    pub town: Option<Town>,
 }
 
 /// A closed network, in which all nodes have the same ticket and also dial its inviter.
@@ -79,6 +85,7 @@ impl LabConfig {
             kademlia: false,
             closed: None,
             data_dir: None,
+            town: None,
         }
     }
 
@@ -90,5 +97,15 @@ impl LabConfig {
         let topology = Topology::of_transit_stub(network, nodes, seed.derive("places", 0))
             .map_err(|error| LabError::Topology(error.to_string()))?;
         Ok(Self::new(topology, seed))
+    }
+
+    /// A town on a generated wide-area network.
+    pub fn town(town: Town, seed: Seed) -> Result<Self, LabError> {
+        Ok(Self {
+            mesh: MeshConfig::default(),
+            connections_max: RelayQuota::DEFAULT_CONNECTIONS,
+            town: Some(town),
+            ..Self::wide_area(town.nodes(), seed)?
+        })
     }
 }

@@ -44,6 +44,9 @@ impl EmulatedLine {
     }
 
     fn node_at(&self, place: SocketAddr) -> Option<usize> {
+        if let Some(town) = self.wires.town() {
+            return town.node_at(place.ip());
+        }
         let IpAddr::V6(ip) = place.ip() else {
             return None;
         };
@@ -55,13 +58,26 @@ impl EmulatedLine {
         self.wires.node_at(&address)
     }
 
-    fn deliver(&self, at: Time, inlet: &Inlet, datagram: &[u8]) {
-        let Some(from) = datagram_address_of(&self.wires.address(self.me), PORT) else {
-            return;
+    /// The source address that the receiver at `to` observes. A router then admits its replies.
+    fn map_source(&self, to: SocketAddr) -> Option<SocketAddr> {
+        let Some(town) = self.wires.town() else {
+            return datagram_address_of(&self.wires.address(self.me), PORT);
         };
+        let mut routers = self.wires.routers();
+        Some(routers.map_datagram(town, self.wires.now(), self.me, PORT, to))
+    }
+
+    fn deliver(&self, at: Time, from: SocketAddr, to: SocketAddr, inlet: &Inlet, datagram: &[u8]) {
         let (wait, inlet, bytes) = (at - self.wires.now(), inlet.clone(), datagram.to_vec());
+        let wires = self.wires.clone();
         tokio::spawn(async move {
             tokio::time::sleep(wait).await;
+            if let Some(town) = wires.town()
+                && !wires.routers().admits_datagram(town, at, from, to)
+            {
+                return;
+            }
+
             // The node may have stopped, or its queue may be full.
             drop(inlet.try_send((from, bytes)));
         });
@@ -80,14 +96,18 @@ impl DatagramTransport for EmulatedLine {
         let Some(inlet) = self.wires.inlets().get(&them).cloned() else {
             return;
         };
+        let Some(from) = self.map_source(to) else {
+            return;
+        };
+
         let (now, bytes) = (self.wires.now(), datagram.len());
         let fate = self.wires.network().send(now, self.me, them, bytes);
-        self.wires.count_write(bytes);
+        self.wires.count_write(self.me, them, bytes);
         match fate {
-            Fate::Deliver(at) => self.deliver(at, &inlet, datagram),
+            Fate::Deliver(at) => self.deliver(at, from, to, &inlet, datagram),
             Fate::Twice(first, second) => {
-                self.deliver(first, &inlet, datagram);
-                self.deliver(second, &inlet, datagram);
+                self.deliver(first, from, to, &inlet, datagram);
+                self.deliver(second, from, to, &inlet, datagram);
             }
             Fate::Lost | Fate::Held => {}
         }

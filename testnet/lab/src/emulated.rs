@@ -26,9 +26,10 @@ use libp2p::{
 };
 use opus_core::Time;
 use opus_net::{Fate, Network};
+use opus_transport::task::lock;
 use tokio::time::{Instant, Sleep};
 
-use crate::datagrams::Inlet;
+use crate::{Town, datagrams::Inlet, town::routers::Routers};
 
 /// Maximum bytes in flight per stream and direction. Beyond it, the writer blocks.
 const FLIGHT_BYTES_MAX: usize = 1 << 20;
@@ -47,6 +48,18 @@ pub struct Wires {
     carried: Arc<Mutex<OnLinks>>,
     /// The datagram queue of each node.
     inlets: Arc<Mutex<BTreeMap<usize, Inlet>>>,
+    node_traffic: Arc<Mutex<Vec<NodeTraffic>>>,
+    town: Option<Town>,
+    routers: Arc<Mutex<Routers>>,
+}
+
+/// The traffic that one node has sent and received, from [`Wires::node_traffic`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NodeTraffic {
+    /// Counted like [`OnLinks::bytes`].
+    pub bytes: u64,
+    /// Counted like [`OnLinks::writes`].
+    pub packets: u64,
 }
 
 /// The traffic on all links in both directions, from [`Wires::carried`].
@@ -63,13 +76,29 @@ pub struct OnLinks {
 impl Wires {
     /// `port_base`: the memory address of node i is `port_base + i`.
     pub fn new(network: Network, port_base: u64) -> Self {
+        let node_traffic = vec![NodeTraffic::default(); network.len()];
         Self {
             network: Arc::new(Mutex::new(network)),
             start: Instant::now(),
             port_base,
             carried: Arc::default(),
             inlets: Arc::default(),
+            node_traffic: Arc::new(Mutex::new(node_traffic)),
+            town: None,
+            routers: Arc::default(),
         }
+    }
+
+    pub(crate) fn of_town(network: Network, town: Town) -> Self {
+        Self {
+            town: Some(town),
+            ..Self::new(network, 0)
+        }
+    }
+
+    /// Returns the traffic of each node so far.
+    pub fn node_traffic(&self) -> Vec<NodeTraffic> {
+        lock(&self.node_traffic).clone()
     }
 
     /// Returns the traffic on all links so far.
@@ -87,15 +116,36 @@ impl Wires {
         Time::ZERO + self.start.elapsed()
     }
 
-    /// The memory address of a node.
+    /// The address on which a node listens.
     pub fn address(&self, node: usize) -> Multiaddr {
+        if let Some(town) = self.town {
+            return town.listen_address(node);
+        }
         Multiaddr::empty().with(Protocol::Memory(self.port_base + node as u64))
     }
 
-    pub(crate) fn count_write(&self, bytes: usize) {
+    pub(crate) fn count_write(&self, from: usize, to: usize, bytes: usize) {
         let mut counters = self.counters();
         counters.bytes += bytes as u64;
         counters.writes += 1;
+
+        let mut traffic = lock(&self.node_traffic);
+        for node in [from, to] {
+            traffic[node].bytes += bytes as u64;
+            traffic[node].packets += 1;
+        }
+    }
+
+    pub(crate) fn count_dial(&self) {
+        self.counters().dials += 1;
+    }
+
+    pub(crate) const fn town(&self) -> Option<Town> {
+        self.town
+    }
+
+    pub(crate) fn routers(&self) -> MutexGuard<'_, Routers> {
+        lock(&self.routers)
     }
 
     fn counters(&self) -> MutexGuard<'_, OnLinks> {
@@ -163,7 +213,7 @@ pub struct EmulatedStream<S> {
 }
 
 impl<S: AsyncRead + Unpin> EmulatedStream<S> {
-    fn new(inner: S, wires: Wires, me: usize, them: usize) -> Self {
+    pub(crate) fn new(inner: S, wires: Wires, me: usize, them: usize) -> Self {
         Self {
             inner,
             wires,
@@ -197,7 +247,7 @@ impl<S: AsyncRead + Unpin> EmulatedStream<S> {
                     self.ends_at = Some(at);
                 }
                 Fate::Deliver(at) | Fate::Twice(at, _) => {
-                    self.wires.count_write(bytes.len());
+                    self.wires.count_write(self.them, self.me, bytes.len());
                     self.flight_bytes += bytes.len();
                     self.flight.push_back((at, bytes));
                 }
@@ -325,7 +375,7 @@ where
             let mut stream = dial.await.map_err(io::Error::other)?;
             stream.write_all(&(me as u64).to_be_bytes()).await?;
             stream.flush().await?;
-            wires.counters().dials += 1;
+            wires.count_dial();
             Ok(EmulatedStream::new(stream, wires, me, them))
         };
         Ok(connect.boxed())

@@ -31,8 +31,13 @@ use tokio::{
     task::JoinHandle,
     time::{Instant, sleep},
 };
+use tracing::Instrument;
 
-use crate::{Door, EmulatedTransport, LabConfig, LabError, Wires, datagrams::EmulatedLine};
+use crate::{
+    Door, EmulatedTransport, LabConfig, LabError, Wires,
+    datagrams::EmulatedLine,
+    town::defaults::{self, NetParts},
+};
 
 /// Number of in-process ports reserved per lab.
 const PORTS: u64 = 1 << 20;
@@ -90,6 +95,8 @@ impl Lab {
     pub const IDLE: Duration = Duration::from_secs(1);
 
     /// Makes the network and starts all its nodes. Must be called in a tokio runtime.
+    ///
+    /// In a town only the servers start. [`Lab::restart`] starts each home.
     pub fn start(config: LabConfig) -> Result<Self, LabError> {
         // In-process ports are global, so each lab needs its own range.
         static BASE: AtomicU64 = AtomicU64::new(1);
@@ -99,14 +106,18 @@ impl Lab {
         let nodes = (0..count)
             .map(|node| Slot::new(node, config.seed))
             .collect::<Result<_, _>>()?;
+        let (wires, starting) = match config.town {
+            Some(town) => (Wires::of_town(network, town), town.servers),
+            None => (Wires::new(network, base), count),
+        };
         let mut lab = Self {
             started: Instant::now(),
             config,
-            wires: Wires::new(network, base),
+            wires,
             nodes,
             panics: PanicWatch::start(),
         };
-        for node in 0..count {
+        for node in 0..starting {
             lab.launch(node)?;
         }
         Ok(lab)
@@ -114,25 +125,24 @@ impl Lab {
 
     fn launch(&mut self, node: usize) -> Result<(), LabError> {
         let failed = |reason: String| LabError::Node { node, reason };
-        let options = self.options(node);
+        let net = self
+            .net_parts(node)
+            .map_err(|error| failed(error.to_string()))?;
         let gatekeeper = self
             .gatekeeper(node)
             .map_err(|error| failed(error.to_string()))?;
         let slot = &mut self.nodes[node];
-        let emulated = EmulatedTransport::new(MemoryTransport::default(), node, self.wires.clone());
-        let transport = transport::secure(emulated, &slot.keypair)
-            .map_err(|error| failed(error.to_string()))?;
         let seed = self.config.seed.derive("node", node as u64);
         let mut machines = self.config.machines.clone();
         machines.probe.epoch = self.started.elapsed();
         let parts = Parts {
             keypair: slot.keypair.clone(),
-            transport,
+            transport: net.transport,
             line: Some(Box::new(EmulatedLine::new(node, self.wires.clone()))),
-            relay_client: None,
-            guard: Guard::new(Policy::Any, &[]),
+            relay_client: net.relay_client,
+            guard: net.guard,
             gatekeeper,
-            options,
+            options: net.options,
             machines,
             boots: slot.boots,
             seed: seed.derive("boot", u64::from(slot.boots)),
@@ -159,7 +169,10 @@ impl Lab {
         let service = NodeService::new(handle.clone(), process);
         let serving = tunnel::serve(service.tunnels());
         let tunnels = tokio::spawn(join(serving, tunnel::verify(service.tunnels())));
-        let task = tokio::spawn(runtime.run());
+        let task = tokio::spawn(runtime.run().instrument(tracing::info_span!("lab", node)));
+        if let Some(permits) = net.permits {
+            tokio::spawn(defaults::apply_limits(handle.clone(), permits));
+        }
         *slot.door.server() = Some(Server::new(Arc::new(service), about));
         slot.running = Some(Running {
             handle,
@@ -168,6 +181,29 @@ impl Lab {
         });
         self.wires.network().restart(node);
         Ok(())
+    }
+
+    fn net_parts(&self, node: usize) -> anyhow::Result<NetParts> {
+        let keypair = &self.nodes[node].keypair;
+        if let Some(town) = self.config.town {
+            let base = NetOptions {
+                listen: vec![self.wires.address(node)],
+                bootstrap: Vec::from_iter((node > 0).then(|| self.full_address(0))),
+                mesh: self.config.mesh,
+                connections_max: self.config.connections_max,
+                ..NetOptions::isolated()
+            };
+            return defaults::net_parts(town, node, &self.wires, keypair, base);
+        }
+
+        let emulated = EmulatedTransport::new(MemoryTransport::default(), node, self.wires.clone());
+        Ok(NetParts {
+            transport: transport::secure(emulated, keypair)?,
+            relay_client: None,
+            guard: Guard::new(Policy::Any, &[]),
+            options: self.options(node),
+            permits: None,
+        })
     }
 
     fn gatekeeper(&self, node: usize) -> Result<Option<Gatekeeper>, StateError> {

@@ -3,7 +3,7 @@
 //! Each node runs the real `opus-node` runtime: the libp2p swarm, Noise, yamux, the behaviours, the
 //! data plane and IPC. Only the sockets are replaced, by [`EmulatedTransport`] and emulated
 //! datagrams. Tests use tokio's paused clock, which is fast and reproducible. The demo runs in real
-//! time.
+//! time. In a [`Town`], most nodes are behind routers, and depend on real circuit relays.
 //!
 //! Limitations: all nodes share one process, so a node cannot exhaust a machine of its own. Loss on
 //! streams appears only as delay. Code that uses the system clock or other threads does not follow
@@ -18,14 +18,18 @@ mod lab;
 mod live;
 mod mesh;
 mod programs;
+mod town;
 mod tree;
+mod trial;
 
 pub use crate::{
     bytes::{Counted, LabBytes},
     config::{ClosedLab, LabConfig, LabError},
-    emulated::{EmulatedStream, EmulatedTransport, OnLinks, Wires},
+    emulated::{EmulatedStream, EmulatedTransport, NodeTraffic, OnLinks, Wires},
     lab::Lab,
     live::{run_live, run_paused},
     programs::{Door, joined},
+    town::{Router, Town},
     tree::{SLACK_MS, TreeReport, TreeView},
+    trial::{FeedTimes, IdleTraffic, ServiceTimes, TownTrial},
 };

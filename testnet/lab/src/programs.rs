@@ -9,6 +9,7 @@ use std::{
 
 use anyhow::Context;
 use opus_apps::{App, SignedApp, Spec};
+use opus_core::NodeId;
 use opus_ipc::{
     client::{Attachment, Client, Config, Dial, Dialling, Io},
     message::{AppDeploy, As, AttachParams, MemberItem, MemberState},
@@ -68,12 +69,17 @@ impl Lab {
 
     /// Signs an application, and deploys it on node 0.
     pub async fn deploy(&self, spec: &Spec) -> anyhow::Result<App> {
+        self.deploy_at(0, spec).await
+    }
+
+    /// Signs an application, and deploys it on `node`.
+    pub async fn deploy_at(&self, node: usize, spec: &Spec) -> anyhow::Result<App> {
         let app = self.sign(spec)?;
         let params = AppDeploy {
             signed: app.signed.encode(),
             dry_run: None,
         };
-        self.client(0).await?.call(&params).await?;
+        self.client(node).await?.call(&params).await?;
         Ok(app)
     }
 
@@ -86,8 +92,16 @@ impl Lab {
 
 /// Waits until the source reports `count` joined sinks.
 pub async fn joined(source: &Attachment, count: usize) -> anyhow::Result<()> {
+    track_joined(source, count, &mut BTreeSet::new()).await
+}
+
+/// Like [`joined`], but leaves the sinks in `joined`, even if it is cancelled.
+pub(crate) async fn track_joined(
+    source: &Attachment,
+    count: usize,
+    joined: &mut BTreeSet<NodeId>,
+) -> anyhow::Result<()> {
     let mut members = source.members().await?;
-    let mut joined = BTreeSet::new();
     while joined.len() < count {
         let item = members.next().await;
         if let MemberItem::Member {

@@ -4,4 +4,5 @@
 
 mod figures;
 mod lab_overlay;
+mod lab_town;
 mod run;

@@ -13,4 +13,5 @@ mod directory;
 mod doctor;
 mod hierarchy;
 mod planned;
+mod town;
 mod tree;
