@@ -17,6 +17,7 @@ use opus_net::Network;
 pub mod account;
 mod ahead;
 mod batch;
+mod circuits;
 mod clock;
 mod connection_table;
 mod connections;
@@ -27,6 +28,7 @@ pub(crate) mod misconduct;
 mod nat_and_tampering;
 mod packets;
 mod prefetch;
+mod relay_table;
 mod settings;
 mod stall;
 mod state;
@@ -42,6 +44,7 @@ pub use self::{
 use self::{
     ahead::{AheadWindow, Lender},
     packets::PacketSlab,
+    relay_table::RelayTable,
     stall::Stalls,
     state::{NodeState, Scheduled},
     traffic::HeldPackets,
@@ -78,6 +81,7 @@ pub struct Driver<H: Host> {
     held: BTreeMap<(usize, usize), HeldPackets>,
     /// Connected pairs that a cut or a pause has silenced, with the start time.
     silent_since: BTreeMap<(usize, usize), Time>,
+    relays: RelayTable,
     stalls: Stalls<H::Command>,
     /// Nodes whose outgoing messages are modified.
     tampers: BTreeMap<usize, (Tamper<H::Message>, Rng)>,
@@ -110,6 +114,7 @@ impl<H: Host> Driver<H> {
             dialling: BTreeSet::new(),
             held: BTreeMap::new(),
             silent_since: BTreeMap::new(),
+            relays: RelayTable::default(),
             stalls: Stalls::default(),
             tampers: BTreeMap::new(),
             faulty: BTreeMap::new(),
@@ -254,6 +259,11 @@ impl<H: Host> Driver<H> {
         self.nodes[node].traffic
     }
 
+    /// Frame bytes that `node` sent and received together, summed over all its incarnations.
+    pub fn frame_bytes_of(&self, node: usize) -> u64 {
+        self.nodes[node].frame_bytes
+    }
+
     /// Returns the current traffic totals of all nodes.
     pub fn traffic(&self) -> Snapshot {
         Snapshot {
@@ -304,6 +314,11 @@ impl<H: Host> Driver<H> {
                 peer,
                 connection,
             } => self.disconnected(node.get(), peer.get(), connection),
+            Scheduled::Punched {
+                one,
+                other,
+                connection,
+            } => self.on_punched(one.get(), other.get(), connection),
             Scheduled::Silence {
                 one,
                 other,

@@ -33,7 +33,7 @@ pub trait Host: fmt::Debug {
     fn poll_output(&mut self) -> Option<Output<Self::Message, Self::Event>>;
 
     /// Reports that a connection through a circuit relay is up or down. By default it counts as a
-    /// direct connection.
+    /// direct connection. After a hole punch, [`Input::Connected`] replaces the circuit.
     fn circuit(&mut self, now: Time, peer: NodeId, is_up: bool) {
         let input = if is_up {
             Input::Connected(peer)

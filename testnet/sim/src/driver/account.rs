@@ -5,7 +5,8 @@
 //! protocol negotiation. A failed dial costs only what the dialler sent.
 //!
 //! A lost message counts as sent, and a duplicated one as received twice. A message that finds no
-//! connection is not received. Frames are not counted here.
+//! connection is not received. Frames are not counted here. A relay receives and sends the
+//! messages and handshakes of its circuits.
 
 use opus_core::Time;
 
@@ -77,6 +78,12 @@ impl Traffic {
 
     pub(super) const fn message_received(&mut self, body: usize) {
         self.received += wire_bytes(body);
+    }
+
+    /// Counts bytes that pass this node on a circuit.
+    pub(super) const fn forwarded(&mut self, bytes: u64) {
+        self.received += bytes;
+        self.sent += bytes;
     }
 
     /// Counts one side of a dial. `answered` is true if the other side responded.

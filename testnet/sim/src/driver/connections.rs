@@ -13,6 +13,7 @@ use super::{
     Driver, Host,
     account::DIAL_BYTES,
     connection_table::ConnectionEnd,
+    relay_table::CircuitPath,
     state::{Index, Scheduled},
 };
 use crate::{driver::id_of, trace::TraceKind};
@@ -87,8 +88,8 @@ impl<H: Host> Driver<H> {
             return;
         }
         let round_trip = self.network.one_way(from, to) + self.network.one_way(to, from);
-        let hidden = self.nodes[to].hidden;
-        let dialled_back = hidden && !self.nodes[from].hidden;
+        let hidden = self.is_hidden(to);
+        let dialled_back = hidden && !self.is_hidden(from);
         let open = self.is_open_both_ways(from, to) && (!hidden || self.options.circuits);
         let refused = !self.is_running(to) && self.is_reachable(from, to);
         if open && self.is_running(to) {
@@ -127,7 +128,7 @@ impl<H: Host> Driver<H> {
 
     /// Whether the peer's machine can refuse a dial, as it does when only the process has crashed.
     fn is_reachable(&self, from: usize, to: usize) -> bool {
-        !self.nodes[to].silent && !self.nodes[to].hidden && !self.is_cut(from, to)
+        !self.nodes[to].silent && !self.is_hidden(to) && !self.is_cut(from, to)
     }
 
     pub(super) fn is_open_both_ways(&self, one: usize, other: usize) -> bool {
@@ -143,20 +144,31 @@ impl<H: Host> Driver<H> {
             self.dial_failed(from, to);
             return;
         }
+
+        let here = self.connection(from, to);
+        let is_new = here.is_none() || here != self.connection(to, from);
+        let mut circuit = None;
+        if is_new && self.options.circuits && self.is_hidden(to) {
+            let Some(path) = self.request_circuit(from, to) else {
+                self.dial_failed(from, to);
+                return;
+            };
+            circuit = self.is_hidden(from).then_some(path);
+        }
+
         self.dialling.remove(&(from, to));
         let measures = self.only_measures(from, to);
         for node in [from, to] {
             self.nodes[node].traffic.dialled(true);
             self.nodes[node].tallies.probe_bytes += if measures { DIAL_BYTES } else { 0 };
         }
-        let here = self.connection(from, to);
-        if here.is_none() || here != self.connection(to, from) {
-            self.connect(from, to);
+        if is_new {
+            self.connect(from, to, circuit);
         }
     }
 
-    fn connect(&mut self, one: usize, other: usize) {
-        let relayed = self.nodes[one].hidden && self.nodes[other].hidden;
+    fn connect(&mut self, one: usize, other: usize, circuit: Option<CircuitPath>) {
+        let relayed = circuit.is_some();
         self.connections = self
             .connections
             .checked_add(1)
@@ -178,6 +190,14 @@ impl<H: Host> Driver<H> {
             };
             self.nodes[node].links.insert(peer, link);
         }
+
+        if let Some(path) = circuit {
+            self.open_circuit(connection, path);
+        } else {
+            self.reserve(one);
+            self.reserve(other);
+        }
+
         for (node, peer) in [(one, other), (other, one)] {
             self.trace_event(node, TraceKind::Connected, Some(peer), &[]);
             if relayed {
@@ -236,6 +256,8 @@ impl<H: Host> Driver<H> {
         let relayed = link.is_some_and(|link| link.relayed);
         self.nodes[node].links.remove(peer);
         self.drop_held(node, peer);
+        self.release_relay(node, peer, connection);
+        self.reserve(node);
         self.trace_event(node, TraceKind::Disconnected, Some(peer), &[]);
         self.redial_later(node, peer);
         if relayed {
@@ -282,7 +304,7 @@ impl<H: Host> Driver<H> {
                 .filter(|&at| at <= self.now);
             since.is_some_and(|since| self.now.since(since) >= self.options.idle)
         };
-        if !(due(one, other) && due(other, one)) {
+        if !(due(one, other) && due(other, one)) || self.relays.is_reserved(one, other) {
             return;
         }
         let at = match self

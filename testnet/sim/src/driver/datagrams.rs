@@ -35,7 +35,7 @@ impl<H: Host> Driver<H> {
         self.nodes[from].traffic.message_sent(datagram::BYTES);
         let on_wire = wire_bytes(datagram::BYTES);
         self.tally(from, to, H::tally(&message), on_wire);
-        if self.nodes[from].hidden {
+        if self.is_hidden(from) {
             let now = self.now;
             let thrown = &mut self.nodes[from].nat_mappings;
             thrown.retain(|_, at| now.since(*at) < NAT_MAPPING_LIFETIME);
@@ -54,7 +54,8 @@ impl<H: Host> Driver<H> {
     pub(super) fn accepts_datagram(&self, now: Time, from: usize, to: usize) -> bool {
         let node = &self.nodes[to];
         let asked = node.nat_mappings.get(&from);
-        let open = !node.hidden || asked.is_some_and(|at| now.since(*at) < NAT_MAPPING_LIFETIME);
+        let open =
+            node.router.is_none() || asked.is_some_and(|at| now.since(*at) < NAT_MAPPING_LIFETIME);
         open && node.host.is_some()
     }
 }

@@ -30,6 +30,7 @@ impl<H: Host> Driver<H> {
         }
         for (peer, connection, _) in std::mem::take(&mut self.nodes[node].links).iter() {
             self.drop_held(node, peer);
+            self.release_relay(node, peer, connection);
             let at = self.noticed_at(node, peer, silent);
             self.schedule(
                 at,

@@ -1,6 +1,6 @@
 //! Nodes that cannot be dialled, and nodes that tamper with their outgoing messages.
 
-use opus_core::Rng;
+use opus_core::{HomeRouter, Rng};
 
 use super::{Driver, Host};
 
@@ -10,14 +10,24 @@ pub type Tamper<M> = fn(&mut M, &mut Rng);
 impl<H: Host> Driver<H> {
     /// Puts `node` behind a NAT: incoming dials are dropped and time out. Its outgoing connections
     /// work in both directions. With [`super::DriverOptions::circuits`], it is reachable through
-    /// relays.
+    /// relays. Its router changes ports.
     pub fn hide(&mut self, node: usize) {
-        self.nodes[node].hidden = true;
+        self.hide_behind(node, HomeRouter::ChangesPorts);
+    }
+
+    /// Like [`Self::hide`], with the given kind of router.
+    pub fn hide_behind(&mut self, node: usize, router: HomeRouter) {
+        self.nodes[node].router = Some(router);
+    }
+
+    /// The router of a hidden node.
+    pub fn router_of(&self, node: usize) -> Option<HomeRouter> {
+        self.nodes[node].router
     }
 
     /// Whether the node cannot be dialled.
     pub fn is_hidden(&self, node: usize) -> bool {
-        self.nodes[node].hidden
+        self.router_of(node).is_some()
     }
 
     /// Applies `how` to each message that `node` sends from now on. With

@@ -33,7 +33,7 @@ pub struct DriverOptions {
     pub recent: usize,
     /// Whether hidden nodes are reachable through circuit relays. Two hidden nodes can then
     /// exchange control messages, but no frames. A public node gets a direct connection, because
-    /// the hidden node dials back.
+    /// the hidden node dials back. Each public node relays within the default quota of a real one.
     pub circuits: bool,
     /// Whether [`SendCounters::probes`] and [`SendCounters::repeated_probes`] are counted. This
     /// needs an entry for each pair of nodes that exchange a ping.
@@ -76,6 +76,14 @@ pub struct DriverCounts {
     pub frame_bytes: u64,
     /// Connections made.
     pub connections: u64,
+    /// Most concurrent circuits at one relay.
+    pub circuits_peak: usize,
+    /// Dials that failed because the relays of a hidden node were full.
+    pub circuits_denied: u64,
+    /// Dials to a hidden node without a usable reservation.
+    pub dials_without_relay: u64,
+    /// Circuits that became direct connections.
+    pub holes_punched: u64,
     /// Penalties issued by hosts.
     pub penalties: u64,
     /// Messages that did not decode.

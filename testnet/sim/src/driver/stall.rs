@@ -120,6 +120,7 @@ impl<H: Host> Driver<H> {
             | Scheduled::Redial { from: node, .. }
             | Scheduled::Writable { from: node, .. } => stalled(node),
             Scheduled::Dialled { from, to, .. } => stalled(from).or_else(|| stalled(to)),
+            Scheduled::Punched { one, other, .. } => stalled(one).or_else(|| stalled(other)),
             // Timers are checked on resume, and a silence timeout also concerns the peer.
             Scheduled::Timeout { .. } | Scheduled::Silence { .. } | Scheduled::Resume { .. } => {
                 None

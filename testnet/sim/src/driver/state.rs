@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use opus_core::Time;
+use opus_core::{HomeRouter, Time};
 
 use super::{
     account::Traffic, clock::Clock, connection_table::ConnectionTable, packets::PacketKey,
@@ -52,6 +52,12 @@ pub(super) enum Scheduled {
         peer: Index,
         connection: u32,
     },
+    /// A hole punch completes. Ignored if the circuit has ended.
+    Punched {
+        one: Index,
+        other: Index,
+        connection: u32,
+    },
     /// The silence timeout of a connection. Ignored if the cut or pause has ended.
     Silence {
         one: Index,
@@ -95,14 +101,15 @@ impl Scheduled {
             | Self::Writable { from: node, .. }
             | Self::Resume { node, .. } => (node, None),
             Self::Dialled { from, to, .. } => (from, Some(to)),
-            Self::Silence { one, other, .. } => (one, Some(other)),
+            Self::Silence { one, other, .. } | Self::Punched { one, other, .. } => {
+                (one, Some(other))
+            }
         };
         std::iter::once(one).chain(other).map(Index::get)
     }
 }
 
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct NodeState<H> {
     /// `None` if the node is down or its host is lent.
     pub(super) host: Option<Box<H>>,
@@ -119,13 +126,15 @@ pub(super) struct NodeState<H> {
     pub(super) kept: BTreeSet<usize>,
     /// Whether the last crash was a power failure, after which the machine sends nothing.
     pub(super) silent: bool,
-    /// Whether the node cannot be dialled; see `Driver::hide`.
-    pub(super) hidden: bool,
+    /// The router of a node that cannot be dialled; see `Driver::hide`.
+    pub(super) router: Option<HomeRouter>,
     /// Whether the node is paused; see `Driver::pause`.
     pub(super) stalled: bool,
     pub(super) clock: Clock,
     pub(super) tallies: SendCounters,
     pub(super) traffic: Traffic,
+    /// Frame bytes sent and received.
+    pub(super) frame_bytes: u64,
     /// When each peer was last pinged; bounded by the nodes.
     pub(super) pinged: BTreeMap<usize, Time>,
     /// When a hidden node last sent a datagram to each peer; bounded by the nodes.
@@ -143,11 +152,12 @@ impl<H> NodeState<H> {
             wanted: BTreeSet::new(),
             kept: BTreeSet::new(),
             silent: false,
-            hidden: false,
+            router: None,
             stalled: false,
             clock: Clock::default(),
             tallies: SendCounters::default(),
             traffic: Traffic::default(),
+            frame_bytes: 0,
             pinged: BTreeMap::new(),
             nat_mappings: BTreeMap::new(),
         }

@@ -11,6 +11,7 @@ use super::*;
 use crate::host::Tally;
 
 mod accounts;
+mod circuits;
 mod datagrams;
 mod faults;
 mod threads;

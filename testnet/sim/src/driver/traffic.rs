@@ -47,7 +47,7 @@ impl<H: Host> Driver<H> {
         mut message: H::Message,
         encoded: Option<&[u8]>,
     ) {
-        let Some(connection) = self.connection(from, to) else {
+        let Some(&link) = self.nodes[from].links.get(to) else {
             return;
         };
         let bytes = self.bytes_of(from, &mut message, encoded);
@@ -55,13 +55,17 @@ impl<H: Host> Driver<H> {
         self.counts.message_bytes += bytes.len() as u64;
         self.nodes[from].traffic.message_sent(bytes.len());
         self.tally(from, to, H::tally(&message), wire_bytes(bytes.len()));
+        if link.relayed && !self.pass_relay(link.number, bytes.len()) {
+            return;
+        }
+
         let content = if self.options.encode {
             Content::Encoded
         } else {
             Content::Message(message)
         };
         let packet = self.packets.put(Packet { bytes, content });
-        self.transmit(from, to, connection, packet);
+        self.transmit(from, to, link.number, packet);
     }
 
     /// Applies the sender's tampering, and returns the bytes of the resulting message.
@@ -133,6 +137,7 @@ impl<H: Host> Driver<H> {
     /// Sends whole frames: in one write on a stream, or one datagram each.
     fn write(&mut self, from: usize, to: usize, connection: u32, mut frames: Bytes) {
         self.counts.frame_bytes += frames.len() as u64;
+        self.nodes[from].frame_bytes += frames.len() as u64;
         let is_faulty = self.faulty.contains_key(&from) || self.faulty.contains_key(&to);
         while !frames.is_empty() {
             let length = match self.options.transport {
@@ -288,6 +293,7 @@ impl<H: Host> Driver<H> {
         let message = match content {
             Content::Frames(frames) => {
                 self.packets.free(key, bytes);
+                self.nodes[to].frame_bytes += frames.len() as u64;
                 self.trace_event(to, TraceKind::Frames, Some(from), H::traced(&frames));
                 self.read_frames(to, id_of(from), frames);
                 self.drain(to);

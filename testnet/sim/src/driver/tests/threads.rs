@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use opus_core::HomeRouter;
 use rand::RngExt;
 
 use super::*;
@@ -68,6 +69,10 @@ fn busy_driver(number: u64, threads: usize) -> Driver<ScriptedHost> {
     driver.use_threads(Threads::new(threads));
     driver.filter_events(|event| !matches!(event, Observed::Down(_)));
     for node in 0..NODES {
+        // Pairs of hidden neighbours open circuits and punch holes.
+        if node % 20 >= 18 {
+            driver.hide_behind(node, HomeRouter::KeepsPorts);
+        }
         driver.keep(node, (node + 1) % NODES);
         driver.start(node, ScriptedHost::busy(node, seed));
     }
