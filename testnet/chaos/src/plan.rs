@@ -7,6 +7,9 @@ use rand::{RngExt, seq::IndexedRandom};
 
 use crate::fault::{Fault, FaultKind, draw_faulty, draw_schedule, draw_shrinks};
 
+/// The default of `limits.up`.
+const TOWN_UPLINK_KBIT_PER_S: u32 = 10_000;
+
 /// What a driver can run.
 #[derive(Clone, Debug)]
 pub struct PlanBounds {
@@ -24,7 +27,7 @@ pub struct PlanBounds {
 pub struct Plan {
     /// The seed.
     pub seed: u64,
-    /// The nodes. The first two are public, and node 0 founds the network.
+    /// The nodes. Node 0 is public and founds the network. [`Self::draw`] makes node 1 public too.
     pub nodes: Vec<NodePlan>,
     /// The workloads of [`App::Timed`], [`App::Complete`] and [`App::Group`], in this order.
     pub streams: Vec<StreamPlan>,
@@ -148,6 +151,36 @@ impl Plan {
         let shrinks = draw_shrinks(&plan, &mut rng_for("chaos lines"));
         plan.schedule.extend(shrinks);
         plan
+    }
+
+    /// Draws a plan without faults, in which only the first `public` of `count` nodes are public.
+    /// Its only workload is [`App::Complete`], from one home to all others. Panics without a home.
+    pub fn town(seed: u64, count: usize, public: usize) -> Self {
+        let rng = &mut Seed::new(seed).derive("town", 0).rng();
+        let mut nodes = draw_nodes(count..=count, rng);
+        for (index, node) in nodes.iter_mut().enumerate() {
+            node.is_behind_router = index >= public;
+            node.uplink_kbit_per_s = TOWN_UPLINK_KBIT_PER_S;
+        }
+
+        let source = rng.random_range(public..count);
+        let feed = StreamPlan {
+            app: App::Complete,
+            is_complete: true,
+            senders: vec![source],
+            receivers: (public..count).filter(|&node| node != source).collect(),
+        };
+        Self {
+            seed,
+            nodes,
+            streams: vec![feed],
+            replicas: Vec::new(),
+            clients: Vec::new(),
+            kinds: Vec::new(),
+            faulty: Duration::ZERO,
+            schedule: Vec::new(),
+            is_signed: false,
+        }
     }
 
     /// Adds faulty members, and signs all frames, so that every promise still holds.

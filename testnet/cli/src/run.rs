@@ -147,6 +147,11 @@ impl Present for whole::Scenario {
     const LONG_FIELDS: &[&str] = &["failures"];
 }
 
+impl Present for whole::TownScenario {
+    const FLAGS: &[&str] = &["--encode"];
+    const LONG_FIELDS: &[&str] = &["failures"];
+}
+
 /// Runs the scenario. Fails if a result cannot be written.
 pub(crate) fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
     let report = match run_file(args) {
@@ -185,6 +190,7 @@ fn run_file(args: &RunArgs) -> anyhow::Result<RunReport> {
         live::Scenario::KIND => run_kind::<live::Scenario>(args, &text),
         market::Scenario::KIND => run_kind::<market::Scenario>(args, &text),
         whole::Scenario::KIND => run_kind::<whole::Scenario>(args, &text),
+        whole::TownScenario::KIND => run_kind::<whole::TownScenario>(args, &text),
         other => bail!("{}: unknown kind {other:?}; see docs/testing.md", invalid()),
     }
 }

@@ -20,6 +20,7 @@ mod network;
 mod run;
 mod service;
 mod streams;
+mod town;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -28,7 +29,10 @@ use opus_core::Seed;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
-pub use self::agents::AgentFault;
+pub use self::{
+    agents::AgentFault,
+    town::{TownOutcome, TownScenario},
+};
 use self::{network::Variant, run::WholeRun};
 use crate::kind::{RunOptions, ScenarioError, ScenarioKind, within};
 

@@ -1,10 +1,11 @@
 //! The nodes of a plan: their links, configurations, stored specs and restarts.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use opus_apps::{AppKind, AppRef, Component, Delivery, SignedApp, Spec, overlay_of, owner_of};
-use opus_chaos::{App, DEADLINE, Misconduct, Observation, Plan};
-use opus_core::{Contact, OverlayId, Seed, Time};
+use opus_chaos::{App, Breach, DEADLINE, Misconduct, Observation, Plan, check_safety};
+use opus_core::{Contact, Hint, OverlayId, Seed, Time};
+use opus_dicast::{Scope, aggregate::KeyId};
 use opus_model::Matrix;
 use opus_net::{Conditions, Network, Shape};
 use opus_site::{AttachOptions, Command, DirectoryCommand, Lending, Role, lending::Connectivity};
@@ -22,6 +23,8 @@ pub(super) const SLOTS: u32 = 4;
 const OWNER: [u8; 32] = [7; 32];
 /// Random public nodes that each node keeps connected, besides the first two nodes.
 const NEIGHBOURS: usize = 3;
+/// Tolerance of the checker. The relay estimates the age of a frame from measured delays.
+const SLACK: Duration = Duration::from_millis(500);
 
 /// How a run differs from the shipped node. Tests plant defects with it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -62,7 +65,8 @@ impl<'a> WholeNetwork<'a> {
     /// Creates the network without running nodes.
     pub(super) fn new(plan: &'a Plan, variant: Variant) -> Self {
         let seed = Seed::new(plan.seed);
-        let mut driver = connect(plan, variant, seed);
+        let mut driver = driver_for(plan, variant.encode);
+        connect(&mut driver, plan, seed);
         for node in 0..plan.nodes.len() {
             if let Some(tamper) = variant.tamper {
                 driver.tamper(node, tamper, seed.derive("tamper", node as u64).rng());
@@ -77,12 +81,17 @@ impl<'a> WholeNetwork<'a> {
         if let Some(configure) = variant.configure {
             configure(&mut config);
         }
+        Self::with_driver(plan, driver, config)
+    }
+
+    /// Like [`Self::new`], with the caller's routers, mesh and configuration.
+    pub(super) fn with_driver(plan: &'a Plan, driver: Driver<Node>, config: Config) -> Self {
         let owner = owner_of(&OWNER);
         Self {
             plan,
             driver,
             history: Vec::new(),
-            seed,
+            seed: Seed::new(plan.seed),
             config,
             disks: vec![Disk::default(); plan.nodes.len()],
             overlays: App::ALL.map(|app| overlay_of(app.name(), &owner)),
@@ -108,11 +117,16 @@ impl<'a> WholeNetwork<'a> {
                 is_public,
                 is_tested: true,
                 relays: is_public,
-                is_home: !is_public,
+                is_home: true,
                 helpers: helpers.collect(),
             },
         };
-        let host = Node::with_all_machines(config, Contact::bare(id_of(node)), &seed, boots);
+        let router = self.driver.router_of(node);
+        let me = Contact {
+            id: id_of(node),
+            hint: router.map(Hint::behind).unwrap_or_default(),
+        };
+        let host = Node::with_all_machines(config, me, &seed, boots);
         if boots == 1 {
             self.driver.start(node, host);
         } else {
@@ -240,6 +254,28 @@ impl<'a> WholeNetwork<'a> {
         host.filter(|_| !self.driver.is_paused(node))
     }
 
+    /// The size of the network that `status` would show at a node; 0 if it has no figure.
+    pub(super) fn count_at(&self, node: usize) -> usize {
+        let now = self.driver.local_time(node);
+        let host = self.active(node);
+        let members = host.and_then(|host| host.dicast().view(now, KeyId::MEMBERS, Scope::Root));
+        members.map_or(0, |view| usize::try_from(view.count).unwrap_or(usize::MAX))
+    }
+
+    /// The breaches in the history, followed by the defects that the driver has found.
+    pub(super) fn safety_breaches(&self) -> Vec<Breach> {
+        let mut breaches = check_safety(self.plan, &self.history, SLACK);
+        for defect in self.driver.defects() {
+            breaches.push(Breach::new(
+                defect.sentence,
+                defect.at,
+                defect.node,
+                defect.got.clone(),
+            ));
+        }
+        breaches
+    }
+
     pub(super) fn name(&self, app: App) -> AppRef {
         AppRef::new(app.name(), self.owner)
     }
@@ -253,8 +289,9 @@ pub(super) fn bytes_per_s(kbit_per_s: u32) -> u64 {
     u64::from(kbit_per_s) * 125
 }
 
-/// Creates a driver with the plan's delays, uplinks and routers, and with the neighbour mesh.
-fn connect(plan: &Plan, variant: Variant, seed: Seed) -> Driver<Node> {
+/// Creates a driver with the plan's delays and uplinks.
+pub(super) fn driver_for(plan: &Plan, encode: bool) -> Driver<Node> {
+    let seed = Seed::new(plan.seed);
     let all: Vec<usize> = (0..plan.nodes.len()).collect();
     let rtt_ms = |one, other| 2e3 * plan.delay(one, other).as_secs_f64();
     let matrix = Matrix::from_fn(all.len(), rtt_ms).expect("the delays are positive");
@@ -264,7 +301,7 @@ fn connect(plan: &Plan, variant: Variant, seed: Seed) -> Driver<Node> {
     };
     let network = Network::new(matrix.into(), conditions, seed.derive("network", 0));
     let options = DriverOptions {
-        encode: variant.encode,
+        encode,
         recent: 0,
         circuits: true,
         count_probes: false,
@@ -273,18 +310,11 @@ fn connect(plan: &Plan, variant: Variant, seed: Seed) -> Driver<Node> {
     let mut driver = Driver::new(network.expect("the conditions are valid"), options);
 
     let mut uplinks = BTreeMap::<u32, Vec<usize>>::new();
-    let mut public = all.clone();
-    public.retain(|&node| !plan.nodes[node].is_behind_router);
-    let mut rng = seed.derive("mesh", 0).rng();
-    for (node, it) in plan.nodes.iter().enumerate() {
-        uplinks.entry(it.uplink_kbit_per_s).or_default().push(node);
-        if it.is_behind_router {
-            driver.hide(node);
-        }
-        let neighbours = public.sample(&mut rng, NEIGHBOURS);
-        for &peer in neighbours.chain(&[0, Plan::SURVIVOR]) {
-            driver.keep(node, peer);
-        }
+    for (node, line) in plan.nodes.iter().enumerate() {
+        uplinks
+            .entry(line.uplink_kbit_per_s)
+            .or_default()
+            .push(node);
     }
     for (kbit_per_s, nodes) in uplinks {
         let mut shape = Shape {
@@ -296,4 +326,21 @@ fn connect(plan: &Plan, variant: Variant, seed: Seed) -> Driver<Node> {
         shaped.expect("a plan has few different uplinks");
     }
     driver
+}
+
+/// Adds the plan's routers and the neighbour mesh.
+fn connect(driver: &mut Driver<Node>, plan: &Plan, seed: Seed) {
+    let mut public: Vec<usize> = (0..plan.nodes.len()).collect();
+    public.retain(|&node| !plan.nodes[node].is_behind_router);
+
+    let mut rng = seed.derive("mesh", 0).rng();
+    for (node, line) in plan.nodes.iter().enumerate() {
+        if line.is_behind_router {
+            driver.hide(node);
+        }
+        let neighbours = public.sample(&mut rng, NEIGHBOURS);
+        for &peer in neighbours.chain(&[0, Plan::SURVIVOR]) {
+            driver.keep(node, peer);
+        }
+    }
 }

@@ -5,9 +5,8 @@ use std::{
     time::Duration,
 };
 
-use opus_chaos::{App, Breach, Observation, Plan, check_recovery, check_safety};
+use opus_chaos::{App, Breach, Observation, Plan, check_recovery};
 use opus_core::Time;
-use opus_dicast::{Scope, aggregate::KeyId};
 use opus_site::Event;
 use opus_stack::NodeEvent;
 
@@ -23,16 +22,14 @@ use super::{
 use crate::hierarchy::Hierarchy;
 
 /// Ticks of the programs per second. A sender sends one frame in each.
-const TICKS_PER_S: u64 = 2;
-const TICK: Duration = Duration::from_millis(1_000 / TICKS_PER_S);
+pub(super) const TICKS_PER_S: u64 = 2;
+pub(super) const TICK: Duration = Duration::from_millis(1_000 / TICKS_PER_S);
 /// Interval between the first starts of two nodes.
 const START_INTERVAL: Duration = Duration::from_millis(70);
 /// Time for which everything must work.
 const WINDOW: Duration = Duration::from_secs(10);
 /// Interval at which faulty agents lose their roles, and a further node gets a client.
 const AGENT_INTERVAL: Duration = Duration::from_secs(5);
-/// Tolerance of the checker. The relay estimates the age of a frame from measured delays.
-const SLACK: Duration = Duration::from_millis(500);
 
 /// The nodes, their programs and the checks.
 #[derive(Debug)]
@@ -74,10 +71,7 @@ impl<'a> WholeRun<'a> {
             let evidence = "see the message of the panic".to_owned();
             breaches.push(Breach::new("panic", driver.now(), 0, evidence));
         }
-        breaches.extend(check_safety(plan, &self.network.history, SLACK));
-        for it in driver.defects() {
-            breaches.push(Breach::new(it.sentence, it.at, it.node, it.got.clone()));
-        }
+        breaches.extend(self.network.safety_breaches());
         breaches.sort_by_key(|breach| breach.at);
         let outcome = WholeOutcome {
             nodes: plan.nodes.len(),
@@ -183,17 +177,11 @@ impl<'a> WholeRun<'a> {
     fn handle_events(&mut self) {
         let network = &mut self.network;
         while let Some((node, event)) = network.driver.poll_event() {
-            if let NodeEvent::Delivery(delivery) = &event {
-                self.programs.on_delivery(network, delivery);
-            } else if let NodeEvent::Site(Event::Attached { att, overlay, .. }) = event {
-                self.programs.on_attached(network, att);
-                if overlay == network.overlay(App::Service) {
-                    add_replica(network, node, att);
-                }
-            } else if let NodeEvent::Site(Event::Ended { att, .. }) = event {
-                self.programs.on_detached(att);
-            } else if let NodeEvent::Site(Event::Refused { id, .. }) = event {
-                self.programs.on_detached(u32::try_from(id).unwrap_or(0));
+            self.programs.on_event(network, &event);
+            if let NodeEvent::Site(Event::Attached { att, overlay, .. }) = event
+                && overlay == network.overlay(App::Service)
+            {
+                add_replica(network, node, att);
             }
         }
     }
@@ -205,9 +193,7 @@ impl<'a> WholeRun<'a> {
             let Some(host) = network.active(node) else {
                 continue;
             };
-            let now = network.driver.local_time(node);
-            let members = host.dicast().view(now, KeyId::MEMBERS, Scope::Root);
-            let count = members.map_or(0, |it| usize::try_from(it.count).unwrap_or(usize::MAX));
+            let count = network.count_at(node);
             let versions = App::ALL.map(|app| {
                 let spec = host.site().spec(network.overlay(app));
                 let version = spec.map_or(0, |spec| spec.version);

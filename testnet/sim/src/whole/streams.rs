@@ -6,7 +6,8 @@ use bytes::Bytes;
 use opus_chaos::{App, FrameId, Observation, Plan};
 use opus_core::{NodeId, Time};
 use opus_relay::{Delivery, Predecessor};
-use opus_site::{AttachOptions, Command, Role};
+use opus_site::{AttachOptions, Command, Event, Role};
+use opus_stack::NodeEvent;
 
 use super::network::WholeNetwork;
 use crate::{
@@ -72,7 +73,19 @@ impl StreamPrograms {
         }
     }
 
-    pub(super) fn on_attached(&mut self, network: &mut WholeNetwork<'_>, att: u32) {
+    pub(super) fn on_event(&mut self, network: &mut WholeNetwork<'_>, event: &NodeEvent) {
+        if let NodeEvent::Delivery(delivery) = event {
+            self.on_delivery(network, delivery);
+        } else if let NodeEvent::Site(Event::Attached { att, .. }) = *event {
+            self.on_attached(network, att);
+        } else if let NodeEvent::Site(Event::Ended { att, .. }) = *event {
+            self.on_detached(att);
+        } else if let NodeEvent::Site(Event::Refused { id, .. }) = *event {
+            self.on_detached(u32::try_from(id).unwrap_or(0));
+        }
+    }
+
+    fn on_attached(&mut self, network: &mut WholeNetwork<'_>, att: u32) {
         let Some(program) = self.find(att) else {
             return;
         };
@@ -85,7 +98,7 @@ impl StreamPrograms {
     }
 
     /// Handles an attachment that was refused or has ended.
-    pub(super) fn on_detached(&mut self, att: u32) {
+    fn on_detached(&mut self, att: u32) {
         if let Some(program) = self.find(att) {
             program.state = ProgramState::Detached;
         }
@@ -99,7 +112,7 @@ impl StreamPrograms {
         }
     }
 
-    pub(super) fn on_delivery(&mut self, network: &mut WholeNetwork<'_>, delivery: &Delivery) {
+    fn on_delivery(&mut self, network: &mut WholeNetwork<'_>, delivery: &Delivery) {
         let Some(program) = self.find(delivery.att) else {
             return;
         };

@@ -78,6 +78,7 @@ fn every_bound_fails_just_beyond_its_limit() {
             live::Scenario::KIND => check_bounds::<live::Scenario>(name),
             market::Scenario::KIND => check_bounds::<market::Scenario>(name),
             whole::Scenario::KIND => check_bounds::<whole::Scenario>(name),
+            whole::TownScenario::KIND => check_bounds::<whole::TownScenario>(name),
             other => panic!("{name} has the unknown kind {other}"),
         };
     }
