@@ -186,7 +186,7 @@ async fn first_start_explains_the_lending_without_a_warning() {
     let log = node.log();
     assert_has(
         &log,
-        "home: 100 connections, 10 Mbit/s up, 50 down, 500 GiB a month",
+        "home: 2048 connections, 10 Mbit/s up, 50 down, 500 GiB a month",
     );
     assert_has(&log, "To lend less: opus-node limit --carry attached");
     assert!(!log.to_lowercase().contains("warn"), "{log}");
