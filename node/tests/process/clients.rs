@@ -14,10 +14,10 @@ async fn run_against_all_nodes(bench: &Bench, suite: &str) {
     run(bench, suite).await;
     for release in Release::all() {
         // Later releases have every other feature that the clients' tests need.
-        let lacks = if release == Release::FIRST {
-            "NODE_IS_RELEASED=1"
-        } else {
-            "NODE_LACKS=private"
+        let lacks = match release {
+            Release::FIRST => "NODE_IS_RELEASED=1",
+            Release::SECOND => "NODE_LACKS=private",
+            _ => "",
         };
         let variables = format!("{lacks} NODE_PROGRAM='{}'", release.node().display());
         run(bench, &format!("export {variables}\n{suite}")).await;

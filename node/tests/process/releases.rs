@@ -5,7 +5,11 @@ use std::{fs, path::Path};
 
 use serde_json::Value;
 
-use super::bench::{Bench, Namespaces, Node, PROGRAM, Release, Running, TCP, printed};
+use super::bench::{Bench, Namespaces, Node, PROGRAM, Release, Running, TCP, printed, until};
+
+mod closed_network;
+mod closed_state;
+mod interface;
 
 /// A bench with the files that a release left.
 fn with_state(release: Release) -> Bench {
@@ -26,6 +30,13 @@ async fn resume(bench: &Bench, state: &str, name: &str, flags: &str) -> Node {
     assert_eq!(identity["peer_id"], node.id().await);
     assert!(!bench.path(state).join("corrupt").exists(), "{state}");
     node
+}
+
+async fn becomes(node: &Node, membership: &str) {
+    until(membership, async || {
+        node.status().await.membership.unwrap() == membership
+    })
+    .await;
 }
 
 fn stored(bench: &Bench, file: &str) -> String {
@@ -158,12 +169,19 @@ async fn released_codes_and_permits_are_valid() {
 async fn released_settings_and_specs_are_valid() {
     for release in Release::all() {
         let bench = with_state(release);
-        bench.text("config check --strict --config opus.toml").await;
+        let file = match release {
+            Release::THIRD => "home-1/.config/opus/opus.toml",
+            _ => "opus.toml",
+        };
+        bench
+            .text(&format!("config check --strict --config {file}"))
+            .await;
         let _node = bench.local("n", "").await;
         // The second release has signed later versions of `hall` and `gone`.
         let apps: &[&str] = match release {
             Release::FIRST => &["kv", "news", "game"],
-            _ => &["news", "chat", "web", "hello", "empty"],
+            Release::SECOND => &["news", "chat", "web", "hello", "empty"],
+            _ => &["news", "chat", "hall", "empty", "gone"],
         };
         let sign = async |app: &str| {
             let line = format!("app sign {app}.toml --key owner.key --out again.app");
@@ -189,20 +207,24 @@ async fn released_settings_and_specs_are_valid() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn settings_are_shown_as_in_the_latest_release() {
-    if !Release::SECOND.is_available() {
-        return;
-    }
+async fn settings_are_shown_as_in_the_latest_releases() {
     let bench = Bench::new();
-    for profile in ["home", "server", "isolated"] {
-        let line = format!("config show --origin --profile {profile}");
-        let old = bench
-            .command_of(&Release::SECOND.node(), &line)
-            .output()
-            .await;
-        let new = bench.text(&line).await;
-        for setting in printed(&old.unwrap()).split('\n') {
-            assert!(new.split('\n').any(|it| it == setting), "{setting}: {new}");
+    for release in Release::all().filter(|&release| release != Release::FIRST) {
+        for profile in ["home", "server", "isolated"] {
+            // The default of this key is higher than in the releases.
+            let line =
+                format!("config show --origin --profile {profile} --set limits.connections=100");
+            let old = bench
+                .command_of(&release.node(), &line)
+                .output()
+                .await
+                .unwrap();
+            assert!(old.status.success(), "{old:?}");
+
+            let new = bench.text(&line).await;
+            for setting in printed(&old).lines() {
+                assert!(new.lines().any(|line| line == setting), "{setting}: {new}");
+            }
         }
     }
 }

@@ -19,13 +19,15 @@ pub struct Release(&'static str);
 impl Release {
     /// Has no `opus-live`, permits, direct messages or `share`.
     pub const FIRST: Self = Self("a2768d6");
+    /// Has no closed networks, private services, `deploy` or tree surveys.
     pub const SECOND: Self = Self("79caafd0");
+    pub const THIRD: Self = Self("9f07bb16");
 
     /// The releases that are here, the oldest first.
     pub fn all() -> impl Iterator<Item = Self> {
-        [Self::FIRST, Self::SECOND]
+        [Self::FIRST, Self::SECOND, Self::THIRD]
             .into_iter()
-            .filter(|it| it.is_available())
+            .filter(|release| release.is_available())
     }
 
     /// Whether its programs are here and can run. If not, the test is skipped.

@@ -142,18 +142,26 @@ async fn released_node_answers_pings_and_leaves_a_marked_gap() {
             .started()
             .await;
         let _clients = grow(&bench, &[&root, &old, &leaf], &[0, 1]).await;
-        draws(
-            &bench,
-            "a",
-            &["3 known nodes", "(older version, 1 more below)"],
-        )
-        .await;
-        draws(
-            &bench,
-            "b",
-            &["may be missing", "(no report)", "(older version)"],
-        )
-        .await;
+        if matches!(release, Release::FIRST | Release::SECOND) {
+            draws(
+                &bench,
+                "a",
+                &["3 known nodes", "(older version, 1 more below)"],
+            )
+            .await;
+            draws(
+                &bench,
+                "b",
+                &["may be missing", "(no report)", "(older version)"],
+            )
+            .await;
+        } else {
+            until("the whole tree", async || {
+                let tree = bench.json("--socket b/s overlays film --tree").await;
+                tree["complete"] == true && tree["nodes"][2].is_object()
+            })
+            .await;
+        }
         let reply = bench
             .json(&format!("--socket a/s ping {}", old.id().await))
             .await;

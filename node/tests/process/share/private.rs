@@ -53,7 +53,7 @@ async fn turning_private_cuts_and_refuses_every_tunnel_version() {
     let first = a.address("/tcp/").await;
     let flags = format!("--listen {TCP} --no-mdns --bootstrap {first} {GATEWAY}");
     let mut strangers = vec![b];
-    for (release, name) in Release::all().zip(["c", "d"]) {
+    for (release, name) in Release::all().zip(["c", "d", "e"]) {
         let node = bench.unstarted_by(&release.node(), name, &flags);
         strangers.push(node.started().await);
     }
@@ -79,7 +79,7 @@ async fn turning_private_cuts_and_refuses_every_tunnel_version() {
     until("no address", async || published().await == [false; 2]).await;
     bench.fails("--socket b/s forward db 0", 4, "permit").await;
     assert_has(&format!("{:?}", strangers[0].doctor().await), "--permit");
-    if strangers.len() == 3 {
+    if strangers.len() == 4 {
         let line = format!("--socket d/s {share}");
         bench.fails(&line, 1, "older version").await;
     }

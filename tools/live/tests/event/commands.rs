@@ -1,5 +1,7 @@
 //! The commands as the team and volunteers use them, and the HTTP paths of a relay.
 
+use std::{fs, os::unix::fs::DirBuilderExt};
+
 use opus_harness::Release;
 use serde_json::Value;
 
@@ -210,16 +212,57 @@ fn relay_works_on_a_released_node() {
 }
 
 #[test]
-fn released_programs_mix_with_new_ones_in_every_role() {
+fn relay_completes_a_released_recording() {
     run(async {
-        if !Release::SECOND.is_available() {
+        if !Release::THIRD.is_available() {
+            return;
+        }
+        let network = Network::new();
+        Release::THIRD.unpack_state(&network.path(""));
+        let playlist = |dir| fs::read_to_string(network.path(dir).join("hi.m3u8")).unwrap();
+
+        // A relay opens its recording once its node knows the event.
+        let data = network.path("volunteer/d");
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&data)
+            .unwrap();
+        fs::copy(network.path("node-2/specs"), data.join("specs")).unwrap();
+
+        let volunteer = network.machine("volunteer").await;
+        let mut relay = volunteer.relay("hall1", "--keep recording-cut").await;
+        until("the seven recorded segments", async || {
+            let status = get_text(&format!("{}/status.json", relay.url)).await;
+            status.is_some_and(|text| text.contains("\"recorded\":7"))
+        })
+        .await;
+        relay.process.stop().await;
+
+        assert_eq!(playlist("recording-cut"), playlist("recording"));
+    });
+}
+
+#[test]
+fn second_release_mixes_with_new_programs_in_every_role() {
+    mix_in_every_role(Release::SECOND);
+}
+
+#[test]
+fn third_release_mixes_with_new_programs_in_every_role() {
+    mix_in_every_role(Release::THIRD);
+}
+
+fn mix_in_every_role(release: Release) {
+    run(async {
+        if !release.is_available() {
             return;
         }
         let (network, encoder) = (Network::new(), Encoder::start().await);
         let machine = async |name, has_old_node: bool, has_old_live: bool| {
             let setup = Setup {
-                node: has_old_node.then(|| Release::SECOND.node()),
-                live: has_old_live.then(|| Release::SECOND.program("opus-live")),
+                node: has_old_node.then(|| release.node()),
+                live: has_old_live.then(|| release.program("opus-live")),
                 ..Setup::default()
             };
             network.machine_with(name, setup).await
@@ -238,8 +281,8 @@ fn released_programs_mix_with_new_ones_in_every_role() {
         let mut standby = backup.standby(&encoder.url).await;
         receive_frames(&urls).await;
         for machine in [&old, &new] {
-            status_until(machine, "both relays", |it| {
-                urls.iter().all(|url| is_live(it, url))
+            status_until(machine, "both relays", |status| {
+                urls.iter().all(|url| is_live(status, url))
             })
             .await;
         }
