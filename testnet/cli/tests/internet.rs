@@ -164,7 +164,22 @@ fn lost_datagrams_delay_no_others() {
 }
 
 #[test]
-fn tunnels_work_with_both_released_versions() {
+fn default_settings_carry_twenty_homes() {
+    passes("town-small");
+}
+
+#[test]
+fn server_names_the_setting_that_turns_members_away() {
+    passes("server-full");
+}
+
+#[test]
+fn new_homes_work_with_a_released_server() {
+    passes("released-server");
+}
+
+#[test]
+fn tunnels_work_with_all_released_versions() {
     passes("released-ends");
 }
 

@@ -36,14 +36,32 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Limit for everything that a case needs but does not measure.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
+/// The subcommand that starts a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Subcommand {
+    /// `run` with the profile of the host: `server` if it is public, else `home`.
+    RunWithProfile,
+    /// `run`, which also restarts a node after `create` or `join`.
+    Run,
+    /// `create`.
+    Create,
+    /// `join`.
+    Join {
+        /// The code from `invite`.
+        code: String,
+    },
+}
+
 /// Settings of a node. A restart uses them again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Start {
+    /// The subcommand of the first start.
+    pub subcommand: Subcommand,
     /// Hosts of the bootstrap nodes; the node itself is left out.
     pub bootstrap: Vec<String>,
     /// Further arguments of `opus-node run`.
     pub flags: Vec<String>,
-    /// Another profile than that of the host: `server` if it is public, else `home`.
+    /// Another profile than that of the subcommand.
     pub profile: Option<&'static str>,
     /// Another program than the tested one.
     pub program: Option<PathBuf>,
@@ -60,10 +78,19 @@ impl Start {
     /// With these bootstrap nodes.
     pub fn from(bootstrap: &[&str]) -> Self {
         Self {
+            subcommand: Subcommand::RunWithProfile,
             bootstrap: bootstrap.iter().map(|&host| host.to_owned()).collect(),
             flags: Vec::new(),
             profile: None,
             program: None,
+        }
+    }
+
+    /// Without a profile or bootstrap nodes, as in the README.
+    pub fn plain() -> Self {
+        Self {
+            subcommand: Subcommand::Run,
+            ..Self::from(&[])
         }
     }
 
@@ -78,6 +105,29 @@ impl Start {
     #[must_use]
     pub fn run_by(mut self, program: PathBuf) -> Self {
         self.program = Some(program);
+        self
+    }
+
+    /// The subcommand and its profile, as arguments.
+    fn words(&self, is_public: bool) -> Vec<&str> {
+        let mut words = match &self.subcommand {
+            Subcommand::RunWithProfile | Subcommand::Run => vec!["run"],
+            Subcommand::Create => vec!["create"],
+            Subcommand::Join { code } => vec!["join", code],
+        };
+
+        if let Some(profile) = self.profile {
+            words.extend(["--profile", profile]);
+        } else if self.subcommand == Subcommand::RunWithProfile {
+            words.extend(["--profile", if is_public { "server" } else { "home" }]);
+        }
+        words
+    }
+
+    fn for_restart(mut self) -> Self {
+        if self.subcommand != Subcommand::RunWithProfile {
+            self.subcommand = Subcommand::Run;
+        }
         self
     }
 }
@@ -182,16 +232,11 @@ impl Bed {
             .create(true)
             .append(true)
             .open(dir.join("log"))?;
-        let profile = if self.net.is_public(host) {
-            "server"
-        } else {
-            "home"
-        };
-        let profile = start.profile.unwrap_or(profile);
         let program = start.program.as_ref().unwrap_or(&self.program);
         let mut command = self.program(host, program)?;
         command
-            .args(["run", "--profile", profile, "--data-dir"])
+            .args(start.words(self.net.is_public(host)))
+            .arg("--data-dir")
             .arg(dir.join("data"))
             .arg("--socket")
             .arg(socket(host));
@@ -205,7 +250,7 @@ impl Bed {
         let process = Some(command.spawn().context("cannot start nsenter")?);
         let peer_id = self.nodes.remove(host).and_then(|node| node.peer_id);
         let node = Node {
-            start,
+            start: start.for_restart(),
             process,
             peer_id,
         };

@@ -23,6 +23,7 @@ mod services;
 mod sessions;
 pub(crate) mod soak;
 mod ssh;
+mod town;
 
 /// One megabyte.
 const MB: usize = 1_000_000;
@@ -213,10 +214,25 @@ cases! {
     "conference", 30, conference::full,
         "the same for 30 minutes";
 
+    "town-small", 60, town::small,
+        "a server and 20 homes with default settings count each other, get a feed, reach a share";
+    "town", 60, town::large,
+        "60 nodes in 20 homes idle cheaply, then run ten groups, shares and sites, and a stream";
+    "town-lossy", 60, town::lossy,
+        "20 homes with 1 % loss get two feeds and reach a share, also after the server's crash";
+    "town-released", 60, town::released,
+        "20 homes, of which ten run `9f07bb16`, get feeds from both versions and reach a share";
+    "town-cpu", 60, town::cost::cpu,
+        "with a line a second to 20 homes, a release build needs half the CPU time of `9f07bb16`";
+    "server-full", 75, town::server::full,
+        "a server names the setting that turns members away, and they return once it is raised";
+
     "released", 60, released::released,
         "released and new nodes form one network and carry each other's frames";
     "released-ends", 10, released::tunnel_ends,
-        "both released versions and this one reach each other's servers";
+        "all released versions and this one reach each other's servers";
     "released-relay", 10, released::tunnel_relay,
         "a download of 10 MB between new nodes outlasts the circuits of released relays";
+    "released-server", 60, town::released_server,
+        "new and released homes get feeds and reach a share through a server of `9f07bb16`";
 }

@@ -30,7 +30,7 @@ mod watch;
 mod web;
 
 pub use self::{
-    bed::{Bed, Start},
+    bed::{Bed, Start, Subcommand},
     cases::{CASES, Case},
     faults::Fault,
     internet::{Home, Internet, Line},

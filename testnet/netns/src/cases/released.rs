@@ -73,19 +73,21 @@ async fn is_led_by(bed: &mut Bed, host: &str) -> anyhow::Result<bool> {
     Ok(tree.cluster.is_some_and(|cluster| cluster.agent == id))
 }
 
-/// Each version serves the two others. `a2768d6` has no `forward` and uses no relays, so clients
+/// Each version serves all the others. `a2768d6` has no `forward` and uses no relays, so clients
 /// use gateways, and that version runs on a public host. Returns the time of the slowest echo.
 pub(super) async fn tunnel_ends(bed: &mut Bed, _: Duration) -> anyhow::Result<Duration> {
     let first = unpack(Release::FIRST)?;
     let second = unpack(Release::SECOND)?;
+    let third = unpack(Release::THIRD)?;
     // Each service has the name of its host.
-    let services = [("a1", 9_001), ("b1", 9_002), ("p2", 9_003)];
+    let services = [("a1", 9_001), ("b1", 9_002), ("p2", 9_003), ("c1", 9_004)];
     let gateways = services.map(|(app, port)| format!("{app}=127.0.0.1:{port}"));
-    let homes = ["a", "b"].map(|name| Home::new(name, RandomPort, 1));
+    let homes = ["a", "b", "c"].map(|name| Home::new(name, RandomPort, 1));
     let started = bed.start_homes(&homes, |host| Start {
         program: match host {
             "p2" => Some(first.clone()),
             "b1" => Some(second.clone()),
+            "c1" => Some(third.clone()),
             _ => None,
         },
         flags: vec![format!("--set=gateway={}", gateways.join(","))],
