@@ -55,7 +55,7 @@ async fn path(lab: &Lab, from: usize, to: usize) -> Via {
         wait_ms: 20_000,
     };
 
-    client.call(&ping).await.unwrap();
+    client.ping(&ping).await.unwrap();
     sleep(Duration::from_secs(5)).await;
-    client.call(&ping).await.unwrap().via
+    client.ping(&ping).await.unwrap().via
 }
