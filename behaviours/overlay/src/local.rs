@@ -5,7 +5,9 @@ use std::{
     time::Duration,
 };
 
-use opus_core::{Contact, Hint, Lane, NodeId, Offence, Output, OverlayId, Rng, Time, Timers};
+use opus_core::{
+    Contact, Hint, HomeRouter, Lane, NodeId, Offence, Output, OverlayId, Rng, Time, Timers,
+};
 use opus_model::Position;
 use rand::RngExt;
 
@@ -178,6 +180,15 @@ impl Local {
         if !self.needs_punch(contact) {
             return true;
         }
+
+        let routers = [self.hint.router(), contact.hint.router()];
+        let is_long_shot =
+            routers[0].is_some() && routers.contains(&Some(HomeRouter::ChangesPorts));
+        let purpose = if is_long_shot && purpose == PunchPurpose::Explore {
+            PunchPurpose::LongShot
+        } else {
+            purpose
+        };
 
         let is_granted = self
             .connections

@@ -11,9 +11,9 @@ use opus_core::{BoundedMap, Contact, NodeId, OverlayId, Time};
 /// Time in which the credit for a failed punch returns.
 const FAILURE_COST: Duration = Duration::from_secs(120);
 /// The same for a successful one.
-const SUCCESS_COST: Duration = Duration::from_secs(20);
-/// Credit for four punches at once.
-const CREDIT_MAX: Duration = FAILURE_COST.saturating_mul(4);
+const SUCCESS_COST: Duration = Duration::from_secs(30);
+/// Credit for two punches at once.
+const CREDIT_MAX: Duration = FAILURE_COST.saturating_mul(2);
 /// Interval between the punches of a member without a parent, once the credit is used up.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(3);
 /// Pause before the second attempt at one peer. It doubles with each failure, to half an hour.
@@ -27,6 +27,8 @@ const PEERS_MAX: usize = 512;
 pub(crate) enum PunchPurpose {
     /// The peer may be a better neighbour.
     Explore,
+    /// The same, but one of the two routers changes ports. The attempt waits for the full credit.
+    LongShot,
     /// The member needs a new parent.
     Search,
 }
@@ -74,9 +76,14 @@ impl Punches {
             last.map_or(0, |attempt| DOUBLINGS_MAX.min(attempt.earlier_failures + 1));
 
         let debt = self.repaid_at.since(now) + FAILURE_COST;
-        if debt <= CREDIT_MAX {
+        let credit = if purpose == PunchPurpose::LongShot {
+            FAILURE_COST
+        } else {
+            CREDIT_MAX
+        };
+        if debt <= credit {
             self.repaid_at = now + debt;
-        } else if purpose == PunchPurpose::Explore || now < self.next_search_at {
+        } else if purpose != PunchPurpose::Search || now < self.next_search_at {
             return false;
         }
         self.next_search_at = now + SEARCH_INTERVAL;
@@ -114,7 +121,7 @@ impl Punches {
 #[cfg(test)]
 mod tests {
     use super::{
-        PunchPurpose::{Explore, Search},
+        PunchPurpose::{Explore, LongShot, Search},
         *,
     };
 
@@ -133,17 +140,17 @@ mod tests {
         let mut punches = Punches::new();
 
         let begun: Vec<u8> = (0..250)
-            .filter(|&step| begin(&mut punches, step.into(), step, Explore))
+            .filter(|&step| begin(&mut punches, step.into(), step, LongShot))
             .collect();
 
-        assert_eq!(begun, [0, 1, 2, 3, 120, 240]);
+        assert_eq!(begun, [0, 120, 240]);
     }
 
     #[test]
     fn successes_leave_credit_for_a_group() {
         let mut punches = Punches::new();
 
-        for peer in 0..16 {
+        for peer in 0..5 {
             assert!(begin(&mut punches, 0, peer, Explore));
             assert!(
                 punches
@@ -161,7 +168,7 @@ mod tests {
             .filter(|&step| begin(&mut punches, step.into(), step, Search))
             .collect();
 
-        assert_eq!(begun, [0, 1, 2, 3, 6, 9]);
+        assert_eq!(begun, [0, 1, 4, 7]);
     }
 
     #[test]

@@ -157,7 +157,16 @@ impl ParentSearch {
                 continue;
             }
             let overlay = cx.tree.overlay();
-            if !cx.local.may_reach(overlay, &contact, PunchPurpose::Search) {
+            // A newcomer spends only its credit, because a helper will soon take it.
+            let is_pressing = self.round >= ROUNDS_LOST
+                || !self.ancestors.is_empty()
+                || contact.id == cx.tree.root().id;
+            let purpose = if is_pressing {
+                PunchPurpose::Search
+            } else {
+                PunchPurpose::Explore
+            };
+            if !cx.local.may_reach(overlay, &contact, purpose) {
                 continue;
             }
 

@@ -188,7 +188,11 @@ impl Switches {
         };
         // An orphan does not know its new delay, but it will hardly exceed the previous one.
         let path_us = delay_us.max(tree.delay_us()).min(PATH_US_MAX);
-        let base = if path_us == 0 {
+        // A home may have no other candidate than its helper, which a crowd keeps busy.
+        let is_patient = local.hint.router().is_some()
+            && tree.parent().is_none()
+            && !search.is_some_and(ParentSearch::is_urgent);
+        let base = if path_us == 0 || is_patient {
             TIMEOUT_FIRST
         } else {
             TIMEOUT_BASE

@@ -77,6 +77,13 @@ impl Cell {
         }
     }
 
+    /// Returns whether this member is known with another address.
+    pub(crate) fn is_outdated(&self, contact: &Contact) -> bool {
+        self.members
+            .get(&contact.id)
+            .is_some_and(|member| member.contact != *contact)
+    }
+
     /// Schedules sending our overlays to the agent. The delay batches simultaneous changes.
     pub(crate) fn schedule_update(&self, ctx: &mut Ctx, now: Time) {
         if self.agent.is_some() {

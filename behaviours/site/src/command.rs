@@ -26,7 +26,7 @@ pub enum Command {
     /// Updates this node's address hint.
     Hint(Hint),
     /// The connected public nodes that can pass a join on, in order of preference.
-    Helpers(Vec<NodeId>),
+    Helpers(Vec<Contact>),
     /// Deploys, updates or retires an application from its signed spec.
     Deploy {
         /// Request id, chosen by the caller.

@@ -55,7 +55,7 @@ struct ConnectedPeers {
     /// The rate limit of each peer. Overflow: a further peer counts as not connected.
     allowances: BoundedMap<NodeId, Bucket>,
     /// See [`crate::Command::Helpers`].
-    helpers: Vec<NodeId>,
+    helpers: Vec<Contact>,
 }
 
 /// The sources of ids, generations and epochs.
@@ -192,17 +192,16 @@ impl Ctx {
         self.links.allowances.contains_key(&peer)
     }
 
-    pub(crate) fn set_helpers(&mut self, helpers: Vec<NodeId>) {
+    pub(crate) fn set_helpers(&mut self, helpers: Vec<Contact>) {
         self.links.helpers = helpers;
     }
 
     /// Returns the preferred public node among the connected ones.
-    pub(crate) fn helper(&self) -> Option<NodeId> {
+    pub(crate) fn helper(&self) -> Option<&Contact> {
         self.links
             .helpers
             .iter()
-            .copied()
-            .find(|&helper| self.is_connected(helper))
+            .find(|helper| self.is_connected(helper.id))
     }
 
     /// Returns all connected peers.

@@ -294,7 +294,10 @@ impl<M: Machine + 'static> Behaviour<M> {
             DialOutcome::Connected => self.inputs.push_back(Input::Connected(peer)),
             DialOutcome::Refused => self.inputs.push_back(Input::DialFailed(peer)),
             DialOutcome::Wait => {}
-            DialOutcome::Dial => self.dials.request(peer_id(&peer)),
+            DialOutcome::Dial => {
+                tracing::debug!(?peer, protocol = M::PROTOCOL, "dialling");
+                self.dials.request(peer_id(&peer));
+            }
         }
     }
 

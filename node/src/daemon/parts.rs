@@ -158,10 +158,6 @@ fn net_options(config: &Config) -> NetOptions {
         autonat_server: config.net.nat.autonat_server,
         relay_client: config.net.nat.relay_client,
         relay_server: config.net.nat.relay_server,
-        dial_backs_per_s: match config.profile {
-            Profile::Server => 5,
-            Profile::Home | Profile::Isolated => 1,
-        },
         home: config.net.private_addresses == PrivateAddresses::Own,
         hide_listen_addresses: config.profile == Profile::Home && !config.is_loopback_only(),
         lists: Lists {

@@ -127,6 +127,12 @@ fn request_indirect_ping(ctx: &mut Ctx, requests: &mut Requests, now: Time, leve
     else {
         return;
     };
+    // A witness would need a new circuit, and the usual cause of late homes is a busy relay.
+    if about.is_behind_router() {
+        confirm_silence(ctx, now, level, slot);
+        return;
+    }
+
     let silence = ctx.config.liveness.member_silence;
     let active = role
         .children

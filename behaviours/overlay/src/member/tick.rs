@@ -140,7 +140,8 @@ impl Member {
     /// Takes one step towards a better parent, unless a switch or a search is in progress.
     pub(super) fn improve(&mut self, local: &mut Local) {
         let stays = self.tree.is_wary(local.now) && !self.tree.violates();
-        if self.is_busy() || stays {
+        // A pending switch would refuse the guests that have been promised a place.
+        if self.is_busy() || stays || self.tree.has_guests() {
             return;
         }
         let cx = &mut Ctx::new(local, &mut self.tree);

@@ -242,6 +242,10 @@ impl TreeState {
         self.limits.guests = guests.into_iter().take(u8::MAX.into()).collect();
     }
 
+    pub(crate) fn has_guests(&self) -> bool {
+        !self.limits.guests.is_empty()
+    }
+
     pub(super) fn is_guest(&self, id: NodeId) -> bool {
         self.limits.guests.contains(&id)
     }

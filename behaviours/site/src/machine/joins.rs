@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use opus_apps::{AppKind, Spec};
-use opus_core::{Contact, NodeId, Offence, OverlayId, Time};
+use opus_core::{NodeId, Offence, OverlayId, Time};
 use opus_overlay::Rate;
 
 use super::{Site, proxy, senders};
@@ -119,7 +119,7 @@ pub(super) fn on_welcome(site: &mut Site, now: Time, from: NodeId, mut welcome: 
             .measure(&mut site.ctx, std::slice::from_ref(&root), Duration::ZERO);
     }
     // The proxy is often a helper already, and needs no dial.
-    welcome.members.insert(0, Contact::bare(from));
+    welcome.members.splice(0..0, site.ctx.helper().cloned());
     on_root_welcome(site, now, root.id, welcome);
 }
 

@@ -158,6 +158,19 @@ impl Site {
         })
     }
 
+    /// Returns an event for each member of the cell whose address has changed, which dicast does not
+    /// report. A home joins its cell before it has a relay.
+    pub fn outdated_cell_members(&self, dicast: &opus_dicast::Dicast) -> Vec<crate::CellEvent> {
+        let entries = dicast
+            .leaf()
+            .into_iter()
+            .flat_map(|(view, _)| view.roster.iter());
+        let outdated = entries.filter(|(_, entry)| self.cell.is_outdated(&entry.contact));
+        outdated
+            .map(|(_, entry)| crate::CellEvent::Up(entry.contact.clone()))
+            .collect()
+    }
+
     /// Returns the last request for help from a home that this node had no room for.
     pub const fn turned_away(&self) -> Option<crate::help::TurnedAway> {
         self.turned_away

@@ -104,7 +104,7 @@ impl Membership {
             return None;
         }
 
-        ctx.helper()
+        ctx.helper().map(|helper| helper.id)
     }
 
     /// Returns whether a join needs no proof of its origin: it only asks to receive what any node may.

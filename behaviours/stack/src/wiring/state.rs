@@ -133,10 +133,8 @@ impl Wiring {
         }
         let help = self.lender.update_help(connectivity);
         if !help.is_empty() {
-            let helpers = connectivity.helpers.iter().map(|helper| helper.id);
-            node.command(MachineCommand::Site(opus_site::Command::Helpers(
-                helpers.collect(),
-            )));
+            let helpers = opus_site::Command::Helpers(connectivity.helpers.clone());
+            node.command(MachineCommand::Site(helpers));
         }
         deliver(node, help, MachineCommand::Help);
         let (renewals, demands) = self.subscriptions.poll(node.machines().site);
@@ -155,10 +153,12 @@ impl Wiring {
         }
         if (self.uptime.as_secs()).is_multiple_of(PUBLISH_INTERVAL.as_secs()) {
             self.publish_summary(node);
-            let change = self.cell.poll(node.machines().dicast);
+            let MachineRefs { dicast, site, .. } = node.machines();
+            let mut changes = site.outdated_cell_members(dicast);
+            changes.extend(self.cell.poll(dicast));
             deliver(
                 node,
-                change.map(opus_site::Command::Cell),
+                changes.into_iter().map(opus_site::Command::Cell),
                 MachineCommand::Site,
             );
         }

@@ -141,6 +141,13 @@ pub struct Opus {
     pub survey: streams::Behaviour,
 }
 
+/// Reachability tests for other nodes. A failing one takes a pending dial for ten seconds.
+const DIAL_BACKS_PER_S: usize = 5;
+
+/// Idle timeout of dicast's substreams. It spans the 5 s between an agent's heartbeats to a leaf,
+/// because opening a substream costs three times as much as the heartbeat.
+const DICAST_LINGER: Duration = Duration::from_secs(7);
+
 /// Substreams of a tunnel session: two lanes, and the stripes for datagrams.
 const SESSION_SUBSTREAMS: u32 = 50;
 /// Substreams of surveys: one for each overlay.
@@ -183,8 +190,6 @@ pub struct NetOptions {
     pub relay_client: bool,
     /// Act as a circuit relay while this node is verified as public.
     pub relay_server: bool,
-    /// Dial-backs per second for the reachability tests of other nodes.
-    pub dial_backs_per_s: usize,
     /// Whether the node is behind a home router, and may dial private addresses in its own subnets.
     pub home: bool,
     /// Advertise only confirmed addresses to peers.
@@ -216,7 +221,6 @@ impl NetOptions {
             autonat_server: false,
             relay_client: false,
             relay_server: false,
-            dial_backs_per_s: 1,
             home: false,
             hide_listen_addresses: false,
             lists: limits::Lists::default(),
@@ -347,7 +351,7 @@ impl Behaviour {
         };
         let opus = Opus {
             probe: opus_swarm::Behaviour::new(machines.probe, clock, swarm.direct_only()),
-            dicast: opus_swarm::Behaviour::new(machines.dicast, clock, swarm),
+            dicast: dicast_of(machines.dicast, clock, swarm),
             overlay: opus_swarm::Behaviour::new(machines.overlay, clock, swarm.direct_only()),
             site: opus_swarm::Behaviour::new(machines.site, clock, swarm),
             help: opus_swarm::Behaviour::new(Help::new(local, rng("help")), clock, swarm),
@@ -370,6 +374,15 @@ impl Behaviour {
             frames: Quiet::busy(frames::Behaviour::new(machines.data, local)),
         }
     }
+}
+
+fn dicast_of(
+    machine: Dicast,
+    clock: Clock,
+    mut config: opus_swarm::Config,
+) -> opus_swarm::Behaviour<Dicast> {
+    config.linger = DICAST_LINGER;
+    opus_swarm::Behaviour::new(machine, clock, config)
 }
 
 /// The lanes of the content transfer hold a whole window of pieces.
@@ -404,8 +417,12 @@ fn connection_limits_of(options: &NetOptions) -> connection_limits::ConnectionLi
 }
 
 fn autonat_of(me: PeerId, options: &NetOptions) -> Corrected<DirectedTests> {
-    let quota = options.dial_backs_per_s;
-    DirectedTests::autonat(me, if options.autonat_server { quota } else { 0 })
+    let quota = if options.autonat_server {
+        DIAL_BACKS_PER_S
+    } else {
+        0
+    };
+    DirectedTests::autonat(me, quota)
 }
 
 /// libp2p's client accepts up to ten circuits at once, but passes on only one in each poll.

@@ -8,7 +8,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use futures::{FutureExt, future::BoxFuture};
+use futures::{FutureExt, channel::oneshot::Canceled, future::BoxFuture};
 use libp2p::{
     Multiaddr, PeerId,
     core::{
@@ -21,9 +21,8 @@ use tokio::sync::Semaphore;
 
 use super::addr::relay_of;
 
-/// Concurrent requests on one connection. The rest is for a reservation, and for requests whose
-/// dials were cancelled.
-pub(super) const REQUESTS_MAX: usize = 6;
+/// Concurrent requests on one connection. The rest is for reservations.
+pub(super) const REQUESTS_MAX: usize = 8;
 
 /// libp2p's transport for circuits, with a queue for each relay.
 pub(super) struct CircuitDials {
@@ -75,8 +74,10 @@ impl Transport for CircuitDials {
         let turn = Arc::clone(queue).acquire_owned();
 
         let queued = async move {
-            let _permit = turn.await;
-            request.await
+            let permit = turn.await;
+            // libp2p keeps the request of a cancelled dial, so its place stays taken.
+            let reply = crate::task::spawn(request.inspect(move |_| drop(permit)));
+            reply.await.unwrap_or_else(|_| Err(Canceled.into()))
         };
         Ok(queued.boxed())
     }

@@ -47,6 +47,11 @@ const HEARTBEAT_MAX: usize = 256;
 /// Longest read or write of this node's own circuit that counts as control, and not as a tunnel.
 const CIRCUIT_CONTROL_MAX: usize = 1_024;
 
+/// The part of another node's circuit that counts as control: its handshake, and then heartbeats.
+/// If these waited with the work for others, a busy relay would break up its members' cells.
+const UPKEEP_BYTES_PER_S: u32 = 500;
+const UPKEEP_BURST_BYTES: u32 = 8 << 10;
+
 /// Meters all connections of `transport`, which must not lead through circuits.
 /// `ports` watches those over QUIC. `probes_mtu`: whether its QUIC probes the MTU of new paths.
 pub fn metered(
@@ -92,6 +97,8 @@ struct Muxer {
 struct Substream {
     inner: Metered<SubstreamBox>,
     kind: StreamKind,
+    /// Present for a circuit of other nodes.
+    upkeep: Option<Box<CircuitUpkeep>>,
     traffic: Traffic,
     peer: Option<NodeId>,
     pulse: Option<Arc<Pulse>>,
@@ -203,11 +210,39 @@ impl StreamKind {
     }
 }
 
+/// The allowance of one direction of a circuit; see [`UPKEEP_BYTES_PER_S`].
+#[derive(Debug)]
+struct CircuitUpkeep {
+    clock: opus_swarm::Clock,
+    allowance: opus_core::Bucket,
+}
+
+impl Default for CircuitUpkeep {
+    fn default() -> Self {
+        Self {
+            clock: opus_swarm::Clock::new(),
+            allowance: opus_core::Bucket::new(UPKEEP_BYTES_PER_S, UPKEEP_BURST_BYTES),
+        }
+    }
+}
+
+impl CircuitUpkeep {
+    fn covers(&self, bytes: usize) -> bool {
+        i64::try_from(bytes).is_ok_and(|bytes| bytes <= self.allowance.tokens(self.clock.now()))
+    }
+
+    fn count(&mut self, bytes: usize) {
+        self.allowance
+            .take_many(self.clock.now(), u32::try_from(bytes).unwrap_or(u32::MAX));
+    }
+}
+
 impl Muxer {
     fn wrap(&self, stream: SubstreamBox, is_inbound: bool) -> LocalExpiry<Substream> {
         LocalExpiry::new(Substream {
             inner: Metered::new(stream, &self.traffic, self.route, Priority::Control),
             kind: StreamKind::Negotiating { is_inbound },
+            upkeep: None,
             traffic: self.traffic.clone(),
             peer: self.peer,
             pulse: self.pulse.clone(),
@@ -288,6 +323,12 @@ impl AsyncWrite for Substream {
         let (kind, priority) = if let StreamKind::Negotiating { is_inbound } = self.kind {
             let kind = StreamKind::negotiate(buf, is_inbound);
             (kind, kind.negotiation_priority())
+        } else if self
+            .upkeep
+            .as_ref()
+            .is_some_and(|upkeep| upkeep.covers(buf.len()))
+        {
+            (self.kind, Priority::Control)
         } else if self.kind == StreamKind::Fetch && self.traffic.is_deploying() {
             (self.kind, Priority::Local)
         } else {
@@ -298,6 +339,9 @@ impl AsyncWrite for Substream {
         }
         self.inner.writes = priority;
         let written = ready!(Pin::new(&mut self.inner).poll_write(cx, buf))?;
+        if kind == StreamKind::Circuit {
+            self.upkeep.get_or_insert_default().count(written);
+        }
         if self.kind == StreamKind::Circuit {
             self.traffic.note(Payload {
                 overlay: None,
@@ -365,5 +409,17 @@ mod tests {
             StreamKind::negotiate(&[200, 1, 2], true),
             StreamKind::Control
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn circuit_upkeep_covers_heartbeats_but_no_stream() {
+        let mut upkeep = CircuitUpkeep::default();
+        assert!(upkeep.covers(8 << 10));
+
+        upkeep.count(8 << 10);
+        tokio::time::advance(std::time::Duration::from_secs(1)).await;
+
+        assert!(upkeep.covers(200));
+        assert!(!upkeep.covers(1_000));
     }
 }

@@ -15,7 +15,7 @@ use opus_transport::{
         Connections, Guard, NetOptions,
         addr::Policy,
         limits::AddressLimits,
-        transport::{TransportFailure, secure},
+        transport::{secure, with_circuits},
     },
     traffic::{Ports, metered},
 };
@@ -84,16 +84,6 @@ fn default_config() -> Result<Config, ConfigError> {
         ..BaseDirectories::default()
     };
     Ok(Config::of_layers(Layers::default(), &directories)?.0)
-}
-
-fn with_circuits(
-    transport: Connections,
-    keypair: &Keypair,
-) -> Result<(Connections, relay::client::Behaviour), TransportFailure> {
-    let (circuits, client) = relay::client::new(keypair.public().to_peer_id());
-    let circuits = TransportTimeout::new(secure(circuits, keypair)?, CONNECT_MAX);
-    let both = circuits.or_transport(transport);
-    Ok((both.map(|either, _| either.into_inner()).boxed(), client))
 }
 
 /// mDNS and `UPnP` stay off, because they would use real sockets.

@@ -117,7 +117,6 @@ impl<'a> WholeNetwork<'a> {
                 is_public,
                 is_tested: true,
                 relays: is_public,
-                is_home: true,
                 helpers: helpers.collect(),
             },
         };

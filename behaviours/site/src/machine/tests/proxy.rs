@@ -10,7 +10,7 @@ fn town(nodes: u32, root_hint: Hint) -> (Net<Site>, OverlayId) {
     for home in (0..nodes).filter(|&index| index != 1) {
         net.connect(node(home), node(1));
         net.command(node(home), Command::Hint(at_home()));
-        net.command(node(home), Command::Helpers(vec![node(1)]));
+        net.command(node(home), Command::Helpers(vec![Contact::bare(node(1))]));
     }
     net.command(node(0), Command::Hint(root_hint));
 

@@ -18,6 +18,9 @@ use super::reachability::{DialBacks, PeerBlocks, RESULT_AGE_MAX};
 
 /// Interval between the tests of a closed stack, which cost this node only a request.
 const CLOSED_INTERVAL: Duration = Duration::from_secs(75);
+/// The same for QUIC at a server that this node has dialled over it. Each failure costs that server
+/// 7 kB, and the tests over TCP notice an opened port.
+const CLOSED_QUIC_INTERVAL: Duration = Duration::from_secs(480);
 /// The same for an open stack. A test over QUIC costs each end 17 kB.
 const OPEN_INTERVAL: Duration = Duration::from_secs(150);
 /// Minimum interval between two tests of one stack by one server.
@@ -146,7 +149,13 @@ impl Stacks {
         {
             Some(true) => state.due_at = now + OPEN_INTERVAL,
             Some(false) => {
-                state.due_at = now + CLOSED_INTERVAL;
+                let is_costly = test.stack.is_udp && !test.is_stranger;
+                state.due_at = now
+                    + if is_costly {
+                        CLOSED_QUIC_INTERVAL
+                    } else {
+                        CLOSED_INTERVAL
+                    };
                 state.proven_until = now;
             }
             None => {}

@@ -16,7 +16,7 @@ use libp2p::{
 };
 
 use super::{Corrected, Correction, Output};
-use crate::net::addr::{is_relayed, twin_of};
+use crate::net::addr::{is_global, is_relayed, twin_of};
 
 /// Attempts and closed connections after which the behaviour is replaced: 200 kB at most.
 pub(super) const ENTRIES_MAX: usize = 1_024;
@@ -75,6 +75,11 @@ impl Correction for BoundedPunches {
 
     fn passes_event(&mut self, inner: &mut Self::Inner, event: FromSwarm<'_>) -> bool {
         if let FromSwarm::NewExternalAddrCandidate(NewExternalAddrCandidate { addr }) = event {
+            // Neighbours in the home observe a private address. In the peer's home, it belongs to
+            // another node, with which each punch would run a handshake.
+            if !is_global(addr) {
+                return false;
+            }
             self.candidates.retain(|known| known != addr);
             self.candidates.push_front(addr.clone());
             self.candidates.truncate(CANDIDATES_MAX);

@@ -7,19 +7,25 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use libp2p::{
     Multiaddr, PeerId, relay,
     swarm::{
-        ConnectionId, FromSwarm, NotifyHandler, THandlerInEvent, THandlerOutEvent, ToSwarm,
-        derive_prelude::Either,
+        ConnectionId, FromSwarm, NetworkBehaviour, NotifyHandler, THandlerInEvent,
+        THandlerOutEvent, ToSwarm, derive_prelude::Either,
     },
 };
 use opus_site::circuits::RelayQuota;
+use web_time::Instant;
 
 use super::{Corrected, Correction, Output};
 use crate::net::{addr::is_relayed, circuit_dials::REQUESTS_MAX};
+
+/// Longest wait of a request, after which its dial has timed out. libp2p's client would drop its
+/// reservation after a minute without a reply.
+const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The messages of the relay's handler, whose module is private.
 type HandlerCommand = <THandlerInEvent<relay::Behaviour> as LeftSide>::Left;
@@ -59,8 +65,14 @@ struct RelayState {
 #[derive(Debug)]
 struct RequestQueue {
     peer: PeerId,
-    waiting: VecDeque<Output<relay::Behaviour>>,
+    waiting: VecDeque<WaitingRequest>,
     unanswered: usize,
+}
+
+#[derive(Debug)]
+struct WaitingRequest {
+    since: Instant,
+    output: Output<relay::Behaviour>,
 }
 
 impl BoundedRelay {
@@ -185,7 +197,10 @@ impl Correction for BoundedRelay {
             waiting: VecDeque::new(),
             unanswered: 0,
         });
-        queue.waiting.push_back(request);
+        queue.waiting.push_back(WaitingRequest {
+            since: Instant::now(),
+            output: request,
+        });
     }
 
     fn release(&mut self) -> Option<Output<Self::Inner>> {
@@ -198,7 +213,44 @@ impl Correction for BoundedRelay {
         })?;
 
         queue.unanswered += 1;
-        queue.waiting.pop_front()
+        queue.waiting.pop_front().map(|request| request.output)
+    }
+
+    /// Drops the requests that have waited too long. libp2p frees their places if they pass for
+    /// circuits that have closed.
+    fn on_idle(&mut self, inner: &mut Self::Inner) {
+        let state = &mut *self.state();
+        for queue in state.queues.values_mut() {
+            let expired = queue
+                .waiting
+                .partition_point(|request| request.since.elapsed() >= WAIT_MAX);
+            for request in queue.waiting.drain(..expired) {
+                if let ToSwarm::NotifyHandler { event, .. } = request.output
+                    && let Either::Left(HandlerCommand::NegotiateOutboundConnect {
+                        circuit_id,
+                        src_peer_id,
+                        src_connection_id,
+                        ..
+                    }) = event
+                {
+                    state
+                        .circuits
+                        .entry(queue.peer)
+                        .or_default()
+                        .push(src_peer_id);
+                    let closed = HandlerEvent::CircuitClosed {
+                        circuit_id,
+                        dst_peer_id: queue.peer,
+                        error: None,
+                    };
+                    inner.on_connection_handler_event(
+                        src_peer_id,
+                        src_connection_id,
+                        Either::Left(closed),
+                    );
+                }
+            }
+        }
     }
 }
 
