@@ -34,7 +34,7 @@ impl Dials {
     /// and peers with a shared dial in progress, whose outcome applies instead.
     pub fn poll(&mut self, is_wanted: impl Fn(&PeerId) -> bool) -> Option<DialOpts> {
         while let Some(peer) = self.queued.pop_front() {
-            if is_wanted(&peer) && self.shared.iter().all(|(_, other)| *other != peer) {
+            if is_wanted(&peer) && !self.is_dialling(&peer) {
                 let opts = DialOpts::peer_id(peer).condition(PeerCondition::Always);
                 let opts = opts.build();
                 // A limit may deny the dial before `on_started` sees it.
@@ -44,6 +44,11 @@ impl Dials {
         }
         self.queued.shrink_to_fit();
         None
+    }
+
+    /// Whether a shared dial to `peer` is in progress.
+    pub fn is_dialling(&self, peer: &PeerId) -> bool {
+        self.shared.iter().any(|(_, other)| other == peer)
     }
 
     /// Call from `handle_pending_outbound_connection`.

@@ -291,7 +291,10 @@ impl<Id: Copy + Ord> Paths<Id> {
             Carrier::Loopback => None,
             Carrier::Tcp => (!has_quic).then_some(PathAction::Add(Carrier::Quic)),
             Carrier::Quic => Some(PathAction::Add(Carrier::Tcp)),
-            Carrier::Circuit => (session.side() == Side::Dialler).then_some(PathAction::Punch),
+            // Each attempt takes a new circuit, and a shared server has many idle sessions.
+            Carrier::Circuit => {
+                (session.side() == Side::Dialler && session.is_used()).then_some(PathAction::Punch)
+            }
         }
     }
 

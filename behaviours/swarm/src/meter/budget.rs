@@ -106,7 +106,7 @@ pub(super) struct Budget {
     pub(super) down_bytes: u64,
     pub(super) local_waits: u64,
     pub(super) limit_waits: u64,
-    /// The pace of the line. All remote upload drains it, but only work for others waits for it.
+    /// The pace of the line. All remote payload drains it, but only work for others waits for it.
     line: Option<(Bucket, u32)>,
     pub(super) remote_bytes: u64,
     /// Whether components of other owners run here. Their traffic looks like the owner's own.
@@ -247,7 +247,10 @@ impl Budget {
         let mut time = None;
         if zone == Zone::Remote {
             self.remote_bytes += u64::from(cost.up);
-            if let Some((bucket, _)) = &mut self.line {
+            // The control messages of a relay can exceed a low pace, and would stop all its circuits.
+            if payload.is_some()
+                && let Some((bucket, _)) = &mut self.line
+            {
                 bucket.overdraw(*time.insert(now()), cost.up);
             }
         }

@@ -57,11 +57,16 @@ fn suggestions(status: &Status) -> Vec<Suggestion> {
     let limits = status.limits.unwrap_or_default();
     let current = status.carry.as_deref().unwrap_or(POLICIES[0]);
     let stricter = POLICIES.iter().skip_while(|&&it| it != current).skip(1);
+    let warning = if status.reach == "yes" {
+        ". This ends the relay through which homes reach each other"
+    } else {
+        ""
+    };
     let carry = stricter.map(|&policy| {
         let meaning = words::carry(policy).unwrap_or_default();
         Suggestion {
             id: policy,
-            effect: meaning.replacen("forwards", "Forward", 1),
+            effect: meaning.replacen("forwards", "Forward", 1) + warning,
             options: format!(" --carry {policy}"),
         }
     });

@@ -154,8 +154,13 @@ impl PathControl<'_> {
             return;
         }
         self.ctx.prepare_dial(to);
-        if !self.is_direct(to.id) {
-            self.ctx.behaviour().opus.tunnels_3.dial(to.id);
+        if self.is_direct(to.id) {
+            return;
+        }
+
+        self.ctx.behaviour().opus.tunnels_3.dial(to.id);
+        // Between two homes, a dial back would only open a second circuit.
+        if !to.is_behind_router() || self.ctx.hint.router().is_none() {
             self.ctx.site_command(opus_site::Command::DialBack {
                 overlay: service,
                 replica: to.id,
@@ -315,8 +320,12 @@ impl PathControl<'_> {
             self.direct_addresses(id),
             Endpoint::Dialer,
         );
+
+        // The dial of a new client may wait in line at the relay, where another would not pass it.
+        let is_in_line = self.redials.last.contains_key(&(id, RedialStep::Introduce))
+            && self.ctx.behaviour().links.peers.is_dialling(&id);
         let ends = self.streams().connections(peer);
-        if ends.filter(|(_, end)| end.is_relayed()).count() < CIRCUITS_MAX {
+        if !is_in_line && ends.filter(|(_, end)| end.is_relayed()).count() < CIRCUITS_MAX {
             let mut relays = self.relays_of(peer);
             relays.retain(|(relay, _)| self.ctx.peers.has(relay));
             let circuits = relays.into_iter().map(|(_, circuit)| circuit).collect();

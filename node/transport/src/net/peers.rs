@@ -182,6 +182,11 @@ impl Behaviour {
         self.links.values().filter(|link| link.wanted).count()
     }
 
+    /// Whether a dial to the known addresses of `peer` is in progress.
+    pub fn is_dialling(&self, peer: &PeerId) -> bool {
+        self.dials.is_dialling(peer)
+    }
+
     /// Pings all connections to `peer`, and closes the unresponsive ones.
     pub fn check(&mut self, peer: PeerId) {
         if let Some(link) = self.links.get(&peer) {

@@ -47,12 +47,11 @@ impl Core {
                 peer_id,
                 connection_id,
                 endpoint,
+                cause,
                 ..
             } => {
-                self.health
-                    .on_closed(&self.ctx, peer_id, endpoint.get_remote_address());
-                self.ctx.peers.remove(&peer_id, connection_id);
-                self.addresses.refresh_seclusion(&mut self.ctx);
+                tracing::debug!(%peer_id, ?cause, "connection closed");
+                self.on_closed(peer_id, connection_id, &endpoint);
             }
             SwarmEvent::ListenerClosed {
                 listener_id,
@@ -128,6 +127,13 @@ impl Core {
             observed_port: None,
         };
         self.ctx.peers.insert(peer, connection, end);
+        self.addresses.refresh_seclusion(&mut self.ctx);
+    }
+
+    fn on_closed(&mut self, peer: PeerId, connection: ConnectionId, end: &ConnectedPoint) {
+        self.health
+            .on_closed(&self.ctx, peer, end.get_remote_address());
+        self.ctx.peers.remove(&peer, connection);
         self.addresses.refresh_seclusion(&mut self.ctx);
     }
 

@@ -5,7 +5,8 @@
 //! therefore try QUIC as well, even if no peer has observed this node's UDP port.
 //!
 //! A punch that fails keeps a dial busy for ten seconds, and libp2p tries three times on each
-//! circuit. A peer with which all three have failed gets one attempt on later circuits.
+//! circuit. A peer with which all three have failed gets one attempt on later circuits. So do all
+//! peers while nothing but failures occur, which points to the router of this node.
 
 use std::collections::VecDeque;
 
@@ -29,6 +30,9 @@ const RUNNING_MAX: usize = 32;
 /// Maximum remembered peers with failed punches. Overflow: the oldest is dropped.
 const FAILED_MAX: usize = 512;
 
+/// Consecutive failed attempts from which no punch is repeated: those of two peers.
+const STREAK_MAX: u32 = 6;
+
 /// The state that outlives a behaviour.
 #[derive(Debug)]
 pub struct BoundedPunches {
@@ -38,6 +42,8 @@ pub struct BoundedPunches {
     quic_port: Option<u16>,
     running: Vec<ConnectionId>,
     failed: VecDeque<PeerId>,
+    /// Failed attempts since the last success.
+    streak: u32,
 }
 
 impl BoundedPunches {
@@ -50,6 +56,7 @@ impl BoundedPunches {
             quic_port: None,
             running: Vec::new(),
             failed: VecDeque::new(),
+            streak: 0,
         };
         Corrected::new(dcutr::Behaviour::new(me), correction)
     }
@@ -93,10 +100,12 @@ impl Correction for BoundedPunches {
         {
             self.running.retain(|&dial| dial != failed.connection_id);
             self.offer_quic(inner);
+            self.streak = self.streak.saturating_add(1);
             // libp2p starts its next attempt when it learns of the failure.
-            return failed
-                .peer_id
-                .is_none_or(|peer| !self.failed.contains(&peer));
+            return self.streak <= STREAK_MAX
+                && failed
+                    .peer_id
+                    .is_none_or(|peer| !self.failed.contains(&peer));
         } else if let FromSwarm::ConnectionEstablished(up) = event {
             self.running.retain(|&dial| dial != up.connection_id);
         }
@@ -118,6 +127,8 @@ impl Correction for BoundedPunches {
             if outcome.result.is_err() {
                 self.failed.push_front(outcome.remote_peer_id);
                 self.failed.truncate(FAILED_MAX);
+            } else {
+                self.streak = 0;
             }
         }
         true
