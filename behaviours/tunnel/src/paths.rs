@@ -282,7 +282,8 @@ impl<Id: Copy + Ord> Paths<Id> {
             // A new circuit starts hole punching by itself.
             self.improve_at = if is_relayed { now + shortest } else { now };
         }
-        if now < self.improve_at {
+        // Each punch takes a new circuit, and a shared server has many idle sessions.
+        if now < self.improve_at || (is_relayed && !session.is_used()) {
             return None;
         }
         self.improve_at = now + (now.since(self.via_since) / 4).clamp(shortest, longest);
@@ -291,10 +292,7 @@ impl<Id: Copy + Ord> Paths<Id> {
             Carrier::Loopback => None,
             Carrier::Tcp => (!has_quic).then_some(PathAction::Add(Carrier::Quic)),
             Carrier::Quic => Some(PathAction::Add(Carrier::Tcp)),
-            // Each attempt takes a new circuit, and a shared server has many idle sessions.
-            Carrier::Circuit => {
-                (session.side() == Side::Dialler && session.is_used()).then_some(PathAction::Punch)
-            }
+            Carrier::Circuit => (session.side() == Side::Dialler).then_some(PathAction::Punch),
         }
     }
 
