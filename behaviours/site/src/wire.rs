@@ -242,6 +242,10 @@ pub struct JoinRequest {
     /// Whether the join travels through a proxy. One of an earlier release refuses it.
     #[serde(rename = "x", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_proxied: bool,
+    /// From a proxy: the joining node. `contact` is then the proxy, because a root of an earlier
+    /// release would ban it for any other.
+    #[serde(rename = "m", default, skip_serializing_if = "Option::is_none")]
+    pub member: Option<Contact>,
 }
 
 /// The root's reply to an accepted [`JoinRequest`].
@@ -398,6 +402,8 @@ impl Message {
                 1 + u32::try_from(overlays.len())
                     .expect("validation limits the list to CARRIED_MAX")
             }
+            // One peer must not use up a proxy's allowance at the root.
+            Self::Join(join) if join.is_proxied && join.member.is_none() => 16,
             Self::Digest { .. }
             | Self::Have { .. }
             | Self::Ask { .. }
@@ -450,6 +456,7 @@ impl Wire for Message {
             | Self::Installed { .. } => Ok(()),
             Self::Join(join) => {
                 join.programs.as_ref().map_or(Ok(()), Programs::check)?;
+                join.member.as_ref().map_or(Ok(()), Contact::check)?;
                 join.contact.check()
             }
             Self::Welcome(welcome) => {

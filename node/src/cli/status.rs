@@ -227,7 +227,7 @@ mod tests {
     use crate::cli::output::rendered;
 
     fn shown(status: &Status) -> String {
-        rendered(|to| show_status(to, status, NOW_S))
+        rendered(|to| show_status(to, status, None, NOW_S))
     }
 
     #[test]

@@ -140,7 +140,7 @@ impl Member {
     /// Takes one step towards a better parent, unless a switch or a search is in progress.
     pub(super) fn improve(&mut self, local: &mut Local) {
         let stays = self.tree.is_wary(local.now) && !self.tree.violates();
-        // A pending switch would refuse the guests that have been promised a place.
+        // A busy helper measures mostly its own load, and each switch would move all its guests.
         if self.is_busy() || stays || self.tree.has_guests() {
             return;
         }

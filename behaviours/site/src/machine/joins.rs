@@ -19,13 +19,17 @@ use crate::{
 const RATE_PER_JOIN_MEMBERS_MAX: usize = 256;
 
 /// Handles a join from a node that believes this node to be the root.
-pub(super) fn on_join(site: &mut Site, now: Time, from: NodeId, join: JoinRequest) {
+pub(super) fn on_join(site: &mut Site, now: Time, from: NodeId, mut join: JoinRequest) {
     let overlay = join.overlay;
-    match (join.contact.id == from, join.is_proxied) {
-        (true, false) => {}
-        (true, true) => return proxy::pass_join(site, now, join),
-        (false, true) => return on_proxied_join(site, now, from, join),
-        (false, false) => return site.ctx.penalise(from, Offence::Forged),
+    if join.contact.id != from {
+        site.ctx.penalise(from, Offence::Forged);
+        return;
+    }
+    if join.is_proxied {
+        return match join.member.take() {
+            Some(contact) => on_proxied_join(site, now, from, JoinRequest { contact, ..join }),
+            None => proxy::pass_join(site, now, join),
+        };
     }
 
     let wants_census = join.programs.is_some();

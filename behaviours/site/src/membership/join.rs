@@ -123,11 +123,7 @@ impl Membership {
         let id = join.contact.id;
         ctx.me.is_behind_router()
             && id != ctx.me.id
-            && self
-                .root
-                .roster
-                .get(id)
-                .is_none_or(|member| member.is_proxied)
+            && self.root.roster.admits_proxied(id)
             && join
                 .programs
                 .as_ref()
@@ -165,6 +161,7 @@ impl Membership {
                 .own_permit(&ctx.directory, self.overlay)
                 .map(Box::new),
             is_proxied: proxy.is_some(),
+            member: None,
         });
         ctx.send(proxy.unwrap_or(root), join);
     }

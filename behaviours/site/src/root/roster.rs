@@ -162,6 +162,15 @@ impl Roster {
         Some(changed)
     }
 
+    /// Returns whether a proxy may speak for `id`. Half of the roster is kept for the nodes' own
+    /// joins, so that invented members lock no real one out.
+    pub(crate) fn admits_proxied(&self, id: NodeId) -> bool {
+        match self.members.get(&id).or_else(|| self.missing.get(&id)) {
+            Some(member) => member.is_proxied,
+            None => self.members.len() < self.members.capacity() / 2,
+        }
+    }
+
     pub(crate) fn set_proxied(&mut self, id: NodeId, is_proxied: bool) {
         if let Some(member) = self.members.get_mut(&id) {
             member.is_proxied = is_proxied;

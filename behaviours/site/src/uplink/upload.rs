@@ -146,7 +146,8 @@ impl Upload {
             let capacity = self.capacity(ctx, membership, allotted);
             let takes_guests = capacity.shape.is_none() && membership.may_forward(ctx);
             membership.share.guests_max = if takes_guests {
-                allotted.keep.min(GUESTS_MAX)
+                let ceiling = membership.share.ceiling.unwrap_or(u8::MAX);
+                allotted.keep.min(ceiling).min(GUESTS_MAX)
             } else {
                 0
             };

@@ -6,7 +6,7 @@ use libp2p::swarm::ListenError;
 use opus_core::Time;
 use opus_ipc::message::relay::RelayStatus;
 use opus_site::{
-    Carry,
+    Carry, Lending, Restraint,
     circuits::{QuotaBound, RelayQuota},
     help::Refusal,
 };
@@ -22,10 +22,13 @@ const REPORT_TIME: Duration = Duration::from_secs(75);
 #[derive(Debug, Default)]
 pub(super) struct Relaying {
     carry: Carry,
+    restraint: Restraint,
     /// As of the last poll.
     load: RelayLoad,
     /// The last refusal under the current quota.
     refused: Option<QuotaRefusal>,
+    /// When a member last had too many circuits.
+    overflowed_at: Option<Time>,
     /// Whether the log names the current problem.
     is_logged: bool,
 }
@@ -44,8 +47,9 @@ pub(crate) struct RelayProblem {
 }
 
 impl Relaying {
-    pub(super) const fn set_carry(&mut self, carry: Carry) {
-        self.carry = carry;
+    pub(super) const fn set_policy(&mut self, policy: &Lending) {
+        self.carry = policy.carry;
+        self.restraint = policy.restraint;
     }
 
     /// Applies the owner's limits to the relay, and reads its load.
@@ -68,6 +72,10 @@ impl Relaying {
                 at: ctx.now(),
                 bound: quota.bound,
             });
+        }
+
+        if self.load.overflows > before.overflows {
+            self.overflowed_at = Some(ctx.now());
         }
 
         let problem = if is_public { self.problem(ctx) } else { None };
@@ -121,6 +129,16 @@ impl Relaying {
             return Some(full(self.load, refusal.bound));
         }
 
+        if self.overflowed_at.is_some_and(is_recent) {
+            return Some(RelayProblem {
+                cause: format!(
+                    "this relay turns callers away from a member that has {} circuits",
+                    RelayQuota::CIRCUITS_PER_PEER
+                ),
+                fix: "forward port 4801 at that member's router, or add a public node".to_owned(),
+            });
+        }
+
         let request = ctx
             .site()
             .turned_away()
@@ -134,6 +152,13 @@ impl Relaying {
             return Some(RelayProblem {
                 cause: "relay_server is off".to_owned(),
                 fix: "set relay_server = true and restart, or add a public node".to_owned(),
+            });
+        }
+
+        if self.restraint != Restraint::None {
+            return Some(RelayProblem {
+                cause: "the month's traffic or the memory is nearly used up".to_owned(),
+                fix: "raise it with `opus-node limit --month SIZE` or `--memory SIZE`".to_owned(),
             });
         }
 

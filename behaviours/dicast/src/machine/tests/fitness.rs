@@ -321,8 +321,8 @@ fn homes_that_keep_ports_lead_beside_one_public_node() {
 
     assert_eq!(world.root(), World::id(0));
     for home in 1..120 {
-        let (cell, path) = world.net.machine(World::id(home)).leaf().unwrap();
-        assert_eq!(path.len(), 1);
+        let (cell, _) = world.net.machine(World::id(home)).leaf().unwrap();
+        assert!(cell.roster.len() >= 16);
         assert_ne!(cell.agent.hint.router(), Some(HomeRouter::ChangesPorts));
     }
 }

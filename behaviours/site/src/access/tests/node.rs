@@ -159,6 +159,7 @@ pub(super) fn join(role: Role, permit: Option<Permit>) -> Message {
         uplink: None,
         stranded: false,
         is_proxied: false,
+        member: None,
         permit: permit.map(Box::new),
         programs: None,
     })

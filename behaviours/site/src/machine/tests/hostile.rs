@@ -184,6 +184,7 @@ fn wild_join(rng: &mut Rng, overlay: OverlayId) -> Message {
         }),
         stranded: rng.random(),
         is_proxied: rng.random_bool(0.2),
+        member: rng.random_bool(0.2).then(|| wild_contact(rng)),
         programs: rng.random::<bool>().then(|| Programs {
             senders: fewer_than(rng, 70, wild_program),
             listens: rng.random(),

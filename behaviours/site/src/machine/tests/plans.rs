@@ -53,6 +53,7 @@ pub(super) fn plain_join(from: u32, overlay: OverlayId, role: Role, generation: 
         uplink: None,
         stranded: false,
         is_proxied: false,
+        member: None,
     })
 }
 

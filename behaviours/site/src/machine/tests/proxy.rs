@@ -40,7 +40,8 @@ fn forge_join(net: &mut Net<Site>, overlay: OverlayId, role: Role) {
     let join = JoinRequest {
         overlay,
         role,
-        contact: Contact::bare(node(2)),
+        contact: Contact::bare(node(1)),
+        member: Some(Contact::bare(node(2))),
         generation: u64::MAX,
         uplink: None,
         stranded: false,

@@ -190,7 +190,7 @@ impl Core {
         let accepts = is_open && lending.restraint == Restraint::None;
         self.ctx.guard.traffic().refuse_circuits(!continues);
         self.addresses.allow_circuits(&mut self.ctx, accepts);
-        self.relaying.set_carry(lending.carry);
+        self.relaying.set_policy(&lending);
         self.limits.allow_programs(permits.programs_may_send);
         if !permits.programs_may_send {
             self.end_metered_sinks();

@@ -42,6 +42,8 @@ pub struct RelayLoad {
     pub circuits: usize,
     /// Reservations and circuits that the quota has refused since the start.
     pub refusals: u64,
+    /// Circuits since the start that failed because their member had too many.
+    pub overflows: u64,
 }
 
 /// The state of the relay, shared with its rate limiters.
@@ -52,6 +54,7 @@ pub struct BoundedRelay(Arc<Mutex<RelayState>>);
 struct RelayState {
     quota: RelayQuota,
     refusals: u64,
+    overflows: u64,
     reservations: BTreeMap<ConnectionId, PeerId>,
     /// The connection whose event the relay handles. libp2p does not pass it to rate limiters.
     current: Option<ConnectionId>,
@@ -116,6 +119,7 @@ impl Corrected<BoundedRelay> {
             members: state.members().len(),
             circuits: state.circuit_count(),
             refusals: state.refusals,
+            overflows: state.overflows,
         }
     }
 }
@@ -224,6 +228,11 @@ impl Correction for BoundedRelay {
             let expired = queue
                 .waiting
                 .partition_point(|request| request.since.elapsed() >= WAIT_MAX);
+            if state.circuits.get(&queue.peer).map_or(0, Vec::len) >= RelayQuota::CIRCUITS_PER_PEER
+            {
+                state.overflows += expired as u64;
+            }
+
             for request in queue.waiting.drain(..expired) {
                 if let ToSwarm::NotifyHandler { event, .. } = request.output
                     && let Either::Left(HandlerCommand::NegotiateOutboundConnect {
