@@ -67,6 +67,14 @@ impl Connections {
         bucket.is_none_or(|bucket| bucket.take(now))
     }
 
+    /// Whether a peer has used half of its burst of messages.
+    pub(crate) fn is_near_limit(&self, now: Time, peer: NodeId) -> bool {
+        let (_, burst) = self.allowed;
+        self.connected
+            .get(&peer)
+            .is_some_and(|bucket| bucket.tokens(now) < i64::from(burst / 2))
+    }
+
     /// Sends, or dials first.
     pub(crate) fn send(&mut self, now: Time, to: NodeId, message: Message) {
         if let Some(request) = self.wanted.get_mut(&to) {

@@ -348,8 +348,8 @@ impl TreeState {
         self.delivery.members
     }
 
-    /// Whether this member leaves its root alone. If all homes of a town punched a hole to a root at
-    /// home, they would overwhelm it and its relay. The node connects the first members instead.
+    /// Whether this member leaves its root alone. If all homes of a town punched a hole to a root
+    /// at home, they would overwhelm it and its relay. The node connects the first members instead.
     pub(crate) fn spares_root(&self, local: &Local) -> bool {
         local.hint.router().is_some() && local.needs_punch(&self.root) && self.direct_us.is_none()
     }

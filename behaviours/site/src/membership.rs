@@ -251,8 +251,8 @@ impl Membership {
         }
     }
 
-    /// Returns whether this node watches for the failure of `peer`. The root leaves a member behind a
-    /// router to that member's parent.
+    /// Returns whether this node watches for the failure of `peer`. The root leaves a member behind
+    /// a router to that member's parent.
     pub(crate) fn depends_on(&self, peer: NodeId) -> bool {
         self.edges.parent == Some(peer)
             || self.edges.children.contains(&peer)

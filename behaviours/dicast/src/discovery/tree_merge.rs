@@ -198,7 +198,9 @@ impl TreeMerge {
         let upper = nodes_max(hello.height.saturating_add(1));
         let theirs = (hello.height, hello.size.min(upper), hello.root.id);
         if hello.size == 0 || ours > theirs {
-            if their.id != ctx.id() {
+            // Two former agents can name each other as the root's agent, and would keep this node
+            // going between them until all three are penalised.
+            if their.id != ctx.id() && !ctx.links.is_near_limit(now, from) {
                 announce_to(ctx, now, level, &their);
             }
         } else {

@@ -158,8 +158,8 @@ impl Site {
         })
     }
 
-    /// Returns an event for each member of the cell whose address has changed, which dicast does not
-    /// report. A home joins its cell before it has a relay.
+    /// Returns an event for each member of the cell whose address has changed, which dicast does
+    /// not report. A home joins its cell before it has a relay.
     pub fn outdated_cell_members(&self, dicast: &opus_dicast::Dicast) -> Vec<crate::CellEvent> {
         let entries = dicast
             .leaf()

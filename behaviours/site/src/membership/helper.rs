@@ -23,7 +23,8 @@ use crate::{
 /// root and several members.
 const REQUEST_DELAY: Duration = Duration::from_secs(5);
 
-/// The same for the first request of a member behind a router, whose first punches are over by then.
+/// The same for the first request of a member behind a router, whose first punches are over by
+/// then.
 const REQUEST_DELAY_AT_HOME: Duration = Duration::from_secs(3);
 /// Maximum delay between two requests of a member.
 const REQUEST_DELAY_MAX: Duration = Duration::from_secs(60);

@@ -107,7 +107,8 @@ impl Membership {
         ctx.helper().map(|helper| helper.id)
     }
 
-    /// Returns whether a join needs no proof of its origin: it only asks to receive what any node may.
+    /// Returns whether a join needs no proof of its origin: it only asks to receive what any node
+    /// may.
     fn allows_proxy(&self, ctx: &Ctx, role: Role, programs: &Programs) -> bool {
         let is_open = |spec: &Spec| {
             matches!(spec.kind, AppKind::Multicast | AppKind::MultiSender)

@@ -247,7 +247,8 @@ impl Budget {
         let mut time = None;
         if zone == Zone::Remote {
             self.remote_bytes += u64::from(cost.up);
-            // The control messages of a relay can exceed a low pace, and would stop all its circuits.
+            // The control messages of a relay can exceed a low pace, and would stop all its
+            // circuits.
             if payload.is_some()
                 && let Some((bucket, _)) = &mut self.line
             {

@@ -6,8 +6,8 @@
 //! internet providers put hundreds of customers behind one address. They apply before the Noise
 //! handshake.
 //!
-//! Loopback and in-process addresses are exempt, since they belong to the operator's own machine. All
-//! circuits together get one address's share of the total, since a whole town comes through one
+//! Loopback and in-process addresses are exempt, since they belong to the operator's own machine.
+//! All circuits together get one address's share of the total, since a whole town comes through one
 //! relay. Members of this node's cluster are exempt from the block limits: they often share a
 //! block, and all connect to its agent.
 

@@ -171,6 +171,7 @@ fn second_program_takes_over_from_an_old_root() {
     let admit = |net: &mut Net<Site>| {
         let (generation, key) = (u64::MAX, [1; 32].into());
         let welcome = Message::Welcome(Welcome {
+            proxied: None,
             overlay,
             generation,
             epoch,
