@@ -30,8 +30,9 @@ use crate::traffic::Traffic;
 const NOISE: &str = "/noise";
 const YAMUX: &str = "/yamux/1.0.0";
 
-/// Maximum yamux streams per connection. Enough for all protocols, and below the default of 256.
-const YAMUX_STREAMS_MAX: usize = 128;
+/// Maximum yamux streams per connection. Each circuit takes one, and a further stream would end the
+/// connection.
+const YAMUX_STREAMS_MAX: usize = 512;
 
 /// Lowest upload limit at which TLS is used, bytes per second: 100 Mbit/s. Below it, Noise takes
 /// under 1 % of a core, and its smaller handshake matters more.

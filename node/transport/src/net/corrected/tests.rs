@@ -126,12 +126,13 @@ async fn accepts_all_circuits_that_arrive_together() {
     let address = circuits.clone().with_p2p(*holder.local_peer_id()).unwrap();
     crate::task::spawn(holder.count());
 
-    // Both the requests of one caller and those of all callers exceed libp2p's ten.
+    // Both the requests of one caller and those of all callers exceed libp2p's ten. The holder's
+    // connection carries a stream for each.
     let mut callers = Vec::new();
     for _ in 0..4 {
         let mut caller = relay_client(&circuits);
         assert!(!is_accepted(&mut caller).await);
-        for _ in 0..16 {
+        for _ in 0..36 {
             caller.dial(address.clone()).unwrap();
         }
         callers.push(caller);
@@ -139,7 +140,7 @@ async fn accepts_all_circuits_that_arrive_together() {
 
     let mut events = futures::stream::select_all(callers);
     let mut established = 0;
-    while established < 4 * 16 {
+    while established < 4 * 36 {
         let event = events.select_next_some().await;
         assert!(
             !matches!(event, SwarmEvent::OutgoingConnectionError { .. }),
