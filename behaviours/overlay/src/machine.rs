@@ -341,7 +341,7 @@ impl Overlay {
         let punches = &mut self.local.connections.punches;
         if let Some(attempt) = punches.on_connected(self.local.now, peer) {
             self.on_member(attempt.overlay, |member, local| {
-                member.on_punched(local, attempt.contact)
+                member.on_punched(local, attempt.contact);
             });
         }
     }

@@ -39,6 +39,8 @@ type Chain = (Vec<usize>, u64);
 /// The state of all checks over time.
 #[derive(Debug)]
 pub struct TreeChecks {
+    /// The children of each node that need no slot.
+    guests: Vec<Vec<usize>>,
     root: usize,
     cap: usize,
     /// Current loops, each with its start time and whether it was reported.
@@ -61,6 +63,7 @@ impl TreeChecks {
             paths: vec![None; nodes],
             edges: vec![None; nodes],
             over: BTreeSet::new(),
+            guests: vec![Vec::new(); nodes],
         }
     }
 
@@ -83,6 +86,11 @@ impl TreeChecks {
         broken
     }
 
+    /// Exempts the homes that `node` feeds as guests from its cap.
+    pub fn set_guests(&mut self, node: usize, guests: Vec<usize>) {
+        self.guests[node] = guests;
+    }
+
     fn check_loops(&mut self, now: Time, claims: &ReportedPositions, broken: &mut Vec<Violation>) {
         let present = loops(claims);
         self.loops.retain(|cycle, _| present.contains(cycle));
@@ -102,7 +110,10 @@ impl TreeChecks {
 
     fn check_caps(&mut self, claims: &ReportedPositions, broken: &mut Vec<Violation>) {
         for (node, claim) in claims.iter().enumerate() {
-            let children = claim.as_ref().map_or(0, |claim| claim.children.len());
+            let all = claim.iter().flat_map(|claim| &claim.children);
+            let children = all
+                .filter(|child| !self.guests[node].contains(child))
+                .count();
             if children <= self.cap {
                 self.over.remove(&node);
             } else if self.over.insert(node) {

@@ -343,7 +343,7 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    fn index_of(&self, id: NodeId) -> Option<usize> {
+    pub(crate) fn index_of(&self, id: NodeId) -> Option<usize> {
         index_among(id, self.nodes.len())
     }
 

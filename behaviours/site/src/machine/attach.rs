@@ -297,7 +297,7 @@ impl Site {
         let overlay = call.overlay;
         match self.join_as_helper(now, from, call, overlays_max) {
             Ok(()) => self.if_member(overlay, |membership, ctx| {
-                membership.accept_help_request(ctx, now, from, call)
+                membership.accept_help_request(ctx, now, from, call);
             }),
             Err(why) => {
                 let is_stranded = !call.is_dialable && from != call.root.id;

@@ -171,6 +171,13 @@ impl Site {
             .collect()
     }
 
+    /// Returns the homes that this node feeds in `overlay` without a child slot, or expects to.
+    pub fn guests(&self, overlay: OverlayId) -> Vec<NodeId> {
+        self.memberships
+            .get(overlay)
+            .map_or_else(Vec::new, |membership| membership.guests().collect())
+    }
+
     /// Returns the last request for help from a home that this node had no room for.
     pub const fn turned_away(&self) -> Option<crate::help::TurnedAway> {
         self.turned_away

@@ -191,8 +191,8 @@ impl Membership {
         !call.is_dialable && peer != call.root.id && others.count() < self.share.guests_max.into()
     }
 
-    pub(crate) fn has_guests(&self) -> bool {
-        self.helper_lease.guests().next().is_some()
+    pub(crate) fn guests(&self) -> impl Iterator<Item = NodeId> {
+        self.helper_lease.guests()
     }
 
     fn announce_guests(&self, ctx: &mut Ctx) {

@@ -305,7 +305,7 @@ impl Upload {
         let keep = allotted.keep.saturating_add(exempt);
         Capacity {
             cap,
-            keep: if keep >= cap_max && !membership.has_guests() {
+            keep: if keep >= cap_max && membership.guests().next().is_none() {
                 u8::MAX
             } else {
                 keep

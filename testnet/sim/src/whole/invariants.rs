@@ -72,6 +72,14 @@ impl Invariants {
                 let has_ended = lists(&before, parent, child) && !lists(&positions, parent, child);
                 is_well(child) && is_well(parent) && !driver.is_cut(child, parent) && !has_ended
             };
+            for (node, host) in driver.hosts() {
+                let guests = host.site().guests(network.overlay(*app)).into_iter();
+                let guests = guests.filter_map(|guest| driver.index_of(guest));
+                tree.set_guests(
+                    node,
+                    guests.filter(|&guest| driver.is_hidden(guest)).collect(),
+                );
+            }
             for it in tree.observe(now, &positions, reachable) {
                 let evidence = format!("{app:?}: {}, not {}", it.got, it.expected);
                 report(it.sentence, it.node, evidence);
