@@ -73,8 +73,9 @@ pub(super) async fn idle(bed: &Bed, town: &Town, results: &Results) -> anyhow::R
         at_most(median, HOME_BYTES_PER_S_MAX, "B/s"),
     );
 
-    let busiest = format!("{:.0} B/s at {}", rates[&hosts[0]], hosts[0]);
-    results.record("busiest idle home", Ok(busiest));
+    let unit = format!("B/s at {}", hosts[0]);
+    let busiest = at_most(rates[&hosts[0]], HOME_BYTES_PER_S_MAX, &unit);
+    results.record("busiest idle home", busiest);
     Ok(())
 }
 
