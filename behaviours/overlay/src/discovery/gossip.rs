@@ -35,7 +35,7 @@ impl Discovery {
         let partner = self.visits.take_due(cx).or_else(|| {
             let measured = ranked
                 .iter()
-                .filter(|it| it.measured && !self.is_leaf(cx.tree, it.id))
+                .filter(|entry| entry.measured && !self.is_leaf(cx.tree, entry.id))
                 .filter(|entry| {
                     !self
                         .peer(entry.id)
