@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use opus_core::Contact;
+
 /// Interval between a member's heartbeats, and between agent heartbeats to deputies.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(1);
 
@@ -58,6 +60,16 @@ pub(crate) const PUBLISH_INTERVAL: Duration = Duration::from_secs(300);
 pub(crate) const QUERY_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of seed contacts. Overflow: the oldest is dropped.
 pub(crate) const SEEDS_MAX: usize = 16;
+
+/// Time by which `member` may delay a heartbeat at `level`. An idle home skips every second one,
+/// because all heartbeats of a town end at its few public nodes, or pass through them.
+pub(crate) fn heartbeat_pause(level: u8, member: &Contact) -> Duration {
+    if level == 1 && member.is_behind_router() {
+        HEARTBEAT
+    } else {
+        Duration::ZERO
+    }
+}
 
 /// Settings of a machine. All nodes of a network should use the same values.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,6 +13,9 @@ pub(crate) const CLAIMS_MAX: usize = 64;
 /// A new edge must weigh less than this fraction of the current edge, in thousandths. The
 /// margin keeps measurement noise from causing switches.
 pub(crate) const GAIN_MILLI: u32 = 995;
+/// Variation of the RTT on a home's line. A home ignores smaller gains and violations, because each
+/// switch costs it a hole punch.
+pub(crate) const HOME_JITTER_US: u32 = 5_000;
 /// Time for surplus children to find another parent before they are dropped.
 pub(crate) const EVICTION_DELAY: Duration = Duration::from_secs(3);
 /// An RTT older than this is measured again before a switch relies on it.

@@ -62,6 +62,7 @@ impl Drift {
             },
             alpha_milli: tree.alpha_milli(),
             gain_milli: config::GAIN_MILLI,
+            jitter_us: tree.vantage().jitter_us,
             weighs_delay: self.costlier_switches_left > 0,
             must_go: pressure == Pressure::Leave,
         };

@@ -170,6 +170,11 @@ impl Local {
         contact.is_behind_router() && !self.connections.connected(contact.id)
     }
 
+    /// Differences in delay that this node treats as noise.
+    pub(crate) fn jitter_us(&self) -> u32 {
+        self.hint.router().map_or(0, |_| config::HOME_JITTER_US)
+    }
+
     /// Whether `contact` may be dialled now. A punch that this takes counts as begun.
     pub(crate) fn may_reach(
         &mut self,

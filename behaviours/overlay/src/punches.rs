@@ -14,8 +14,10 @@ const FAILURE_COST: Duration = Duration::from_secs(120);
 const SUCCESS_COST: Duration = Duration::from_secs(30);
 /// Credit for two punches at once.
 const CREDIT_MAX: Duration = FAILURE_COST.saturating_mul(2);
-/// Interval between the punches of a member without a parent, once the credit is used up.
-const SEARCH_INTERVAL: Duration = Duration::from_secs(3);
+/// Interval between the punches of a member without a parent, once the credit is used up. It
+/// doubles while they fail, because a crowd of orphans would otherwise keep its relay overloaded.
+const SEARCH_INTERVAL_MIN: Duration = Duration::from_secs(3);
+const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(12);
 /// Pause before the second attempt at one peer. It doubles with each failure, to half an hour.
 const RETRY_MIN: Duration = Duration::from_secs(15);
 const DOUBLINGS_MAX: u32 = 7;
@@ -39,6 +41,7 @@ pub(crate) struct Punches {
     /// When all credit will have returned.
     repaid_at: Time,
     next_search_at: Time,
+    search_interval: Duration,
     attempts: BoundedMap<NodeId, PunchAttempt>,
 }
 
@@ -56,6 +59,7 @@ impl Punches {
         Self {
             repaid_at: Time::ZERO,
             next_search_at: Time::ZERO,
+            search_interval: SEARCH_INTERVAL_MIN,
             attempts: BoundedMap::new(PEERS_MAX),
         }
     }
@@ -83,10 +87,13 @@ impl Punches {
         };
         if debt <= credit {
             self.repaid_at = now + debt;
+            self.search_interval = SEARCH_INTERVAL_MIN;
         } else if purpose != PunchPurpose::Search || now < self.next_search_at {
             return false;
+        } else {
+            self.search_interval = SEARCH_INTERVAL_MAX.min(2 * self.search_interval);
         }
-        self.next_search_at = now + SEARCH_INTERVAL;
+        self.next_search_at = now + self.search_interval;
 
         self.remember(PunchAttempt {
             overlay,
@@ -102,6 +109,8 @@ impl Punches {
         let attempt = self.attempts.remove(&peer)?;
         let debt = self.repaid_at.since(now) + SUCCESS_COST;
         self.repaid_at = now + debt.saturating_sub(FAILURE_COST);
+        self.search_interval = SEARCH_INTERVAL_MIN;
+        self.next_search_at = self.next_search_at.min(now + SEARCH_INTERVAL_MIN);
         Some(attempt)
     }
 
@@ -161,14 +170,14 @@ mod tests {
     }
 
     #[test]
-    fn search_continues_slowly_without_credit() {
+    fn search_backs_off_without_credit() {
         let mut punches = Punches::new();
 
-        let begun: Vec<u8> = (0..10)
+        let begun: Vec<u8> = (0..40)
             .filter(|&step| begin(&mut punches, step.into(), step, Search))
             .collect();
 
-        assert_eq!(begun, [0, 1, 4, 7]);
+        assert_eq!(begun, [0, 1, 4, 10, 22, 34]);
     }
 
     #[test]

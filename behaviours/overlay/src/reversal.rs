@@ -278,7 +278,7 @@ fn best_opportunity(cx: &Ctx<'_>, known: &Discovery) -> Option<Opportunity> {
         let hops = reversible_hops(tree, candidate.id, &peer.path);
         let highest_us = costs.iter().take(hops).max().copied().unwrap_or(0);
         let cost_us = u64::from(candidate.cost_us) * 1_000 / u64::from(config::GAIN_MILLI);
-        let cost_us = u32::try_from(cost_us).unwrap_or(u32::MAX);
+        let cost_us = u32::try_from(cost_us + u64::from(local.jitter_us())).unwrap_or(u32::MAX);
         let saved_us = highest_us.saturating_sub(cost_us);
         if saved_us > best.map_or(0, |best| best.saved_us) {
             best = Some(Opportunity {

@@ -12,6 +12,7 @@ const BACKOFF_TICKS: u32 = 8;
 
 /// Gossip halves its rate after this many ticks without a change, and again after twice as many.
 const QUIET_TICKS: u32 = 16;
+const GOSSIP_DOUBLINGS_MAX: u32 = 2;
 
 /// The tick counters of one member.
 #[derive(Debug)]
@@ -111,8 +112,17 @@ impl Schedule {
         self.violating_ticks >= BACKOFF_TICKS
     }
 
-    /// Ticks between two gossip rounds.
-    pub(crate) fn gossip_interval(&self) -> u32 {
-        1 << (self.idle_ticks / QUIET_TICKS).min(2)
+    /// Ticks between two gossip rounds. A home can measure few of the members that gossip names, so
+    /// it uses the longest interval as soon as it is within its bound.
+    pub(crate) fn gossip_interval(&self, cx: &Ctx<'_>) -> u32 {
+        let is_settled_home = cx.local.hint.router().is_some()
+            && !self.is_early()
+            && !cx.tree.violates()
+            && !cx.tree.is_shaped();
+        if is_settled_home {
+            return 1 << GOSSIP_DOUBLINGS_MAX;
+        }
+
+        1 << (self.idle_ticks / QUIET_TICKS).min(GOSSIP_DOUBLINGS_MAX)
     }
 }

@@ -22,7 +22,7 @@ use opus_model::Bearings;
 
 pub(crate) use self::{
     admission::Opening,
-    bound::{Vantage, bound_us},
+    bound::{Vantage, bound_us, tolerant_bound_us},
     edges::{Child, Parent},
     feed::Feed,
     heartbeat::PathUpdate,
@@ -140,6 +140,7 @@ impl TreeState {
                 direct_us,
                 alpha_milli: alpha_milli(kind),
                 bearings: Bearings::default(),
+                jitter_us: local.jitter_us(),
             },
         }
     }
@@ -232,6 +233,7 @@ impl TreeState {
             direct_us: self.direct_us,
             alpha_milli: self.alpha_milli(),
             bearings: Bearings::new(root.into_iter().chain(landmarks)),
+            jitter_us: local.jitter_us(),
         };
     }
 
@@ -423,7 +425,11 @@ impl TreeState {
 
     /// This member's maximum tree delay; `None` until the root is measured.
     pub(crate) fn bound_us(&self) -> Option<u32> {
-        Some(bound_us(self.alpha_milli(), self.direct_us?))
+        Some(tolerant_bound_us(
+            self.alpha_milli(),
+            self.direct_us?,
+            self.vantage.jitter_us,
+        ))
     }
 
     /// Whether this member is over its delay bound. A child of the root never is, regardless of

@@ -192,6 +192,11 @@ impl Ctx {
         self.links.allowances.contains_key(&peer)
     }
 
+    /// Returns whether a message to `peer` would first take a circuit between two homes.
+    pub(crate) fn needs_circuit(&self, peer: &Contact) -> bool {
+        self.me.is_behind_router() && peer.is_behind_router() && !self.is_connected(peer.id)
+    }
+
     pub(crate) fn set_helpers(&mut self, helpers: Vec<Contact>) {
         self.links.helpers = helpers;
     }

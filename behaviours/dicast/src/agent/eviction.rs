@@ -78,7 +78,9 @@ fn ping_late_members(ctx: &mut Ctx, requests: &mut Requests, now: Time, level: u
         let Some(child) = child.filter(|child| child.suspicion.is_none()) else {
             continue;
         };
-        let due = child.last_alive().max(child.probed) + late;
+        let due = child.last_alive().max(child.probed)
+            + late
+            + config::heartbeat_pause(level, &entry.contact);
         if due <= now {
             child.probed = now;
             pinged.push((slot, entry.contact.clone()));

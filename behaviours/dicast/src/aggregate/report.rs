@@ -125,6 +125,16 @@ impl Reporter {
         self.full = true;
     }
 
+    /// Stops repeating the change sets up to `seq`, which the receiver has.
+    pub fn on_delivered(&mut self, seq: u32) {
+        self.recent.truncate(self.seq.saturating_sub(seq) as usize);
+    }
+
+    /// Whether the receiver has all changes so far.
+    pub fn is_settled(&self) -> bool {
+        self.recent.is_empty() && !self.full && self.resume.is_none()
+    }
+
     /// Applies granted widths, in the unit of the error bound. Older rounds are ignored.
     pub fn on_granted(&mut self, round: u32, widths: &[(KeyId, f32)]) {
         if round <= self.round {

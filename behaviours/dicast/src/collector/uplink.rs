@@ -28,7 +28,21 @@ pub(crate) struct Uplink {
     pub(crate) snapshot: aggregate::ReceivedValues,
     /// The last position reported to the agent, and the number of heartbeats that will repeat it.
     place: (OptionalPosition, u8),
+    newest_set: SentSet,
+    /// Regular heartbeats that must leave before one may be skipped.
+    heartbeats_owed: u8,
 }
+
+/// A change set, and the number of the first heartbeat that carried it.
+#[derive(Clone, Copy, Debug, Default)]
+struct SentSet {
+    set: u32,
+    heartbeat: u32,
+}
+
+/// Heartbeats without a pause after a ping from the agent. Either the path is bad, or the agent is
+/// of a release that expects each heartbeat.
+const HEARTBEATS_AFTER_PING: u8 = 20;
 
 /// Number of heartbeats that carry a new position, to tolerate loss.
 const PLACE_REPEATS: u8 = 3;
@@ -45,7 +59,31 @@ impl Uplink {
             inbox: Inbox::default(),
             snapshot: aggregate::ReceivedValues::default(),
             place: (OptionalPosition::default(), 0),
+            newest_set: SentSet::default(),
+            heartbeats_owed: 0,
         }
+    }
+
+    /// Records that heartbeat number `heartbeat` carries the change sets up to `set`.
+    pub(crate) const fn on_report_sent(&mut self, heartbeat: u32, set: u32) {
+        if set != self.newest_set.set {
+            self.newest_set = SentSet { set, heartbeat };
+        }
+    }
+
+    pub(crate) const fn on_agent_ping(&mut self) {
+        self.heartbeats_owed = HEARTBEATS_AFTER_PING;
+    }
+
+    /// Counts a heartbeat interval, and returns whether its heartbeat may be skipped.
+    pub(crate) fn take_pause(&mut self) -> bool {
+        let may_skip = self.heartbeats_owed == 0 && self.reporter.is_settled();
+        self.heartbeats_owed = if may_skip {
+            1
+        } else {
+            self.heartbeats_owed.saturating_sub(1)
+        };
+        may_skip
     }
 
     /// Returns the position for the next heartbeat, or the unknown position if the agent is up to
@@ -77,6 +115,7 @@ impl Uplink {
         }
         self.with = with;
         self.reporter.begin_term();
+        self.newest_set = SentSet::default();
         self.last_received = None;
         self.unacknowledged = None;
         self.inbox.pushed = 0;
@@ -108,6 +147,9 @@ impl Uplink {
         backlog: Duration,
     ) -> Duration {
         self.last_received = Some((number, now));
+        if echo.number >= self.newest_set.heartbeat {
+            self.reporter.on_delivered(self.newest_set.set);
+        }
         if self
             .unacknowledged
             .is_some_and(|(heartbeat, _)| echo.number >= heartbeat)

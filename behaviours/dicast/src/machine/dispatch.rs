@@ -109,7 +109,7 @@ impl Dicast {
         match message {
             Message::Heartbeat(heartbeat) => heartbeat::on_heartbeat(ctx, now, from, &heartbeat),
             Message::AgentHeartbeat(heartbeat) => self.on_agent_heartbeat(now, from, &heartbeat),
-            Message::Ping(nonce) => ctx.send(now, from, Message::Pong(nonce)),
+            Message::Ping(nonce) => report::on_ping(ctx, now, from, nonce),
             Message::Pong(nonce) => self.on_pong(now, from, nonce),
             Message::IndirectPing(request) => requests.serve_indirect_ping(ctx, now, from, request),
             Message::PingResult(result) => self.on_ping_result(now, from, &result),
@@ -245,7 +245,7 @@ impl Dicast {
         ctx.links.sweep(now);
         relocation.repeat_leave(ctx, now);
         for level in ctx.tree.membership_levels() {
-            report::send_heartbeat(ctx, now, level);
+            report::on_heartbeat_tick(ctx, now, level);
             takeover::check_agent(ctx, requests, relocation, now, level);
         }
         let roles = ctx.tree.roles.keys();

@@ -5,6 +5,7 @@ mod directory;
 mod expiry;
 mod fitness;
 mod health;
+mod homes;
 mod hostile;
 mod internet;
 mod labels;

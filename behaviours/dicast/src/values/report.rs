@@ -11,6 +11,7 @@ use crate::{
         Item, ItemSource, KeyId, KeySpec, Record, ReportResult, Reporter, Sample, Urgency,
         ValueReport, budget,
     },
+    config,
     ctx::Ctx,
     decide,
     label::MemberFlags,
@@ -88,6 +89,29 @@ fn current_values(ctx: &Ctx, now: Time, level: u8) -> Option<Vec<Current>> {
     Some(current.collect())
 }
 
+/// Sends the regular heartbeat at `level`, unless this node may pause and has nothing to report.
+pub(crate) fn on_heartbeat_tick(ctx: &mut Ctx, now: Time, level: u8) {
+    let pauses = !config::heartbeat_pause(level, &ctx.me.contact).is_zero()
+        && !has_changes(ctx, now, level)
+        && ctx.tree.membership_mut(level).is_some_and(|membership| {
+            membership.uplink.sync(&membership.view);
+            membership.uplink.take_pause()
+        });
+    if !pauses {
+        send_heartbeat(ctx, now, level);
+    }
+}
+
+/// Answers a ping. One from the agent means that it has missed a heartbeat.
+pub(crate) fn on_ping(ctx: &mut Ctx, now: Time, from: NodeId, nonce: u64) {
+    if let Some(leaf) = &mut ctx.tree.leaf
+        && leaf.view.agent.id == from
+    {
+        leaf.uplink.on_agent_ping();
+    }
+    ctx.send(now, from, Message::Pong(nonce));
+}
+
 /// Sends a heartbeat with a report to the agent at `level`.
 pub(crate) fn send_heartbeat(ctx: &mut Ctx, now: Time, level: u8) {
     transmit_heartbeat(ctx, now, level, 0);
@@ -124,6 +148,9 @@ fn transmit_heartbeat(ctx: &mut Ctx, now: Time, level: u8, tries: u8) {
         number: seq,
         ..uplink.reporter.compose(now, &items)
     });
+    if let Some(report) = &report {
+        uplink.on_report_sent(seq, report.seq);
+    }
     if urgent {
         uplink.unacknowledged = Some((seq, tries + 1));
     }
@@ -164,6 +191,13 @@ pub(crate) fn on_report_due(ctx: &mut Ctx, now: Time, level: u8) {
         }
         None => {}
     }
+    if has_changes(ctx, now, level) {
+        send_heartbeat(ctx, now, level);
+    }
+}
+
+/// Whether a value at `level` has left its filter or was withdrawn.
+fn has_changes(ctx: &Ctx, now: Time, level: u8) -> bool {
     let current = current_values(ctx, now, level).unwrap_or_default();
     let reporter = ctx.tree.membership(level).map(|it| &it.uplink.reporter);
     let due =
@@ -174,9 +208,7 @@ pub(crate) fn on_report_due(ctx: &mut Ctx, now: Time, level: u8) {
             .iter()
             .any(|(key, _)| reporter.filter(key).is_some() && !named(key))
     };
-    if current.iter().any(due) || reporter.is_some_and(withdrawn) {
-        send_heartbeat(ctx, now, level);
-    }
+    current.iter().any(due) || reporter.is_some_and(withdrawn)
 }
 
 pub(crate) fn on_report(

@@ -24,8 +24,9 @@ pub(crate) fn take_snapshot(ctx: &mut Ctx, now: Time) {
     let slots = &role.collector.slots;
     let mut values = MemberValues::default();
     let mut oldest = Duration::ZERO;
-    for (slot, _) in role.view.roster.iter() {
-        let Some(age) = slots.age(slot, now).filter(|age| *age <= config::GAP_MAX) else {
+    for (slot, entry) in role.view.roster.iter() {
+        let age_max = config::GAP_MAX + config::heartbeat_pause(1, &entry.contact);
+        let Some(age) = slots.age(slot, now).filter(|age| *age <= age_max) else {
             continue;
         };
         for (key, spec) in keys.iter().filter(|(_, spec)| is_in_snapshots(spec)) {

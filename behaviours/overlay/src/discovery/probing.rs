@@ -29,7 +29,7 @@ impl Discovery {
         measure_ancestors(cx);
         landmarks::measure(cx);
         let busy = cx.local.rtts.outstanding() >= config::PROBES_OPEN_MAX;
-        if cx.tree.parent().is_none() || busy {
+        if cx.tree.parent().is_none() || busy || (!early && has_nothing_to_gain(cx)) {
             return;
         }
         if !early {
@@ -92,6 +92,15 @@ impl Discovery {
             self.view.refresh(cx.local.now, contact);
         }
     }
+}
+
+/// Whether the parent is so close that no other could be better by more than the noise.
+fn has_nothing_to_gain(cx: &Ctx<'_>) -> bool {
+    let is_close = cx
+        .tree
+        .parent()
+        .is_some_and(|parent| parent.cost_us(cx.local) < cx.local.jitter_us());
+    is_close && !cx.tree.violates() && !cx.tree.is_spanner() && !cx.tree.is_shaped()
 }
 
 /// Measures the root, the grandparent and the parent, if their RTTs are missing or old.

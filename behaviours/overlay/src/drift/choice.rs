@@ -10,7 +10,7 @@ use opus_core::NodeId;
 use crate::{
     broken::{self, Rule},
     discovery::Candidate,
-    tree::bound_us,
+    tree::tolerant_bound_us,
     wire::OfferKind,
 };
 
@@ -37,6 +37,8 @@ pub(crate) struct Attachment {
     pub(crate) alpha_milli: u32,
     /// A new edge must weigh less than this fraction of the current edge, in thousandths.
     pub(crate) gain_milli: u32,
+    /// Gains and violations up to this size count as noise.
+    pub(crate) jitter_us: u32,
     /// Whether delay counts in the weight, so that a costlier edge can win with a shorter path.
     pub(crate) weighs_delay: bool,
     /// Whether the parent needs the slot for a closer member, at any cost to this one.
@@ -57,6 +59,10 @@ pub(crate) enum Choice {
 }
 
 impl Attachment {
+    fn bound_us(&self) -> u32 {
+        tolerant_bound_us(self.alpha_milli, self.direct_us, self.jitter_us)
+    }
+
     /// Weight of an edge that costs `cost_us` and results in a tree delay of `delay_us`.
     fn weight_us(&self, cost_us: u32, delay_us: u32) -> u64 {
         let part = if self.weighs_delay {
@@ -78,7 +84,7 @@ impl Attachment {
 /// member that must go falls back to the shortest path with a free slot. The caller excludes
 /// candidates that would close a loop.
 pub(crate) fn choose(current: &Attachment, candidates: &[Candidate]) -> Choice {
-    let violates = current.delay_us > bound_us(current.alpha_milli, current.direct_us);
+    let violates = current.delay_us > current.bound_us();
     let delay = |c: &Candidate| c.delay_us.saturating_add(c.rtt_us);
     let best = candidates
         .iter()
@@ -106,12 +112,13 @@ pub(crate) fn choose(current: &Attachment, candidates: &[Candidate]) -> Choice {
 fn fits(current: &Attachment, candidate: &Candidate, violates: bool) -> bool {
     let delay_us = candidate.delay_us.saturating_add(candidate.rtt_us);
     let rise_us = i64::from(delay_us) - i64::from(current.delay_us);
-    let within = delay_us <= bound_us(current.alpha_milli, current.direct_us);
+    let within = delay_us <= current.bound_us();
     let harmless = rise_us <= 0 || rise_us <= current.slack_us || broken::is_broken(Rule::Slack);
     let most_us = current.weight_us(current.cost_us, current.delay_us)
         * u64::from(current.gain_milli)
         / 1_000;
-    let cheaper = candidate.has_slot && current.weight_us(candidate.cost_us, delay_us) < most_us;
+    let weight_us = current.weight_us(candidate.cost_us, delay_us) + u64::from(current.jitter_us);
+    let cheaper = candidate.has_slot && weight_us < most_us;
     within && harmless && (violates || cheaper)
 }
 
@@ -120,6 +127,7 @@ mod tests {
     use super::*;
 
     const CURRENT: Attachment = Attachment {
+        jitter_us: 0,
         direct_us: 100,
         delay_us: 120,
         cost_us: 60,
@@ -299,5 +307,31 @@ mod tests {
             ..CURRENT
         };
         assert_eq!(choose(&current, &[full]), offer(1, OfferKind::Violator));
+    }
+
+    #[test]
+    fn gain_must_exceed_the_jitter() {
+        let home = Attachment {
+            jitter_us: 25,
+            ..CURRENT
+        };
+
+        assert_eq!(choose(&home, &[candidate(1, 40, 80)]), Choice::Stay);
+        assert_eq!(
+            choose(&home, &[candidate(1, 30, 90)]),
+            offer(1, OfferKind::Cheaper)
+        );
+    }
+
+    #[test]
+    fn detour_within_the_jitter_is_no_violation() {
+        let with_delay = |delay_us| Attachment {
+            jitter_us: 80,
+            delay_us,
+            ..CURRENT
+        };
+
+        assert_eq!(choose(&with_delay(180), &[]), Choice::Stay);
+        assert_eq!(choose(&with_delay(181), &[]), Choice::Stuck);
     }
 }

@@ -19,7 +19,7 @@ impl Member {
     pub(crate) fn on_tick(&mut self, local: &mut Local) {
         let cx = &mut Ctx::new(local, &mut self.tree);
         let early = self.schedule.on_tick(cx);
-        let (tick, gossip_interval) = (self.schedule.ticks(), self.schedule.gossip_interval());
+        let (tick, gossip_interval) = (self.schedule.ticks(), self.schedule.gossip_interval(cx));
         let ranked = self.discovery.on_tick(cx, gossip_interval);
         self.census.on_view(&ranked);
         self.discovery.probe(cx, &ranked, tick, early);

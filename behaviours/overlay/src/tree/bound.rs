@@ -11,12 +11,19 @@ pub(crate) fn bound_us(alpha_milli: u32, direct_us: u32) -> u32 {
     u32::try_from(bound).unwrap_or(u32::MAX)
 }
 
+/// Like [`bound_us`], but at least `jitter_us` above the direct RTT.
+pub(crate) fn tolerant_bound_us(alpha_milli: u32, direct_us: u32, jitter_us: u32) -> u32 {
+    bound_us(alpha_milli, direct_us).max(direct_us.saturating_add(jitter_us))
+}
+
 /// The values of this member against which view entries are ranked.
 #[derive(Clone, Debug)]
 pub(crate) struct Vantage {
     pub(crate) direct_us: Option<u32>,
     pub(crate) alpha_milli: u32,
     pub(crate) bearings: Bearings,
+    /// Differences in delay that count as noise.
+    pub(crate) jitter_us: u32,
 }
 
 impl Vantage {

@@ -24,6 +24,10 @@ use crate::{
 /// Maximum ticks between digests to an unresponsive parent: 6 s.
 const BACKOFF_TICKS_MAX: u32 = 30;
 
+/// Number and size of the stable frames that a child need not know to be stable.
+const STABLE_LAG_MAX: u64 = 16;
+const SMALL_FRAME_BYTES: usize = 512;
+
 impl Complete {
     /// Handles a digest from the downstream neighbour `from`.
     pub(crate) fn on_digest(
@@ -207,6 +211,7 @@ impl Complete {
         };
         let digest = self.digest(ctx, peer);
         self.last_digest = self.state();
+        self.last_digest_at = ctx.now;
         let up = &mut self.upstreams[index];
         up.digest_queued = false;
         up.is_limited = digest.credit.is_some();
@@ -319,7 +324,11 @@ impl Complete {
             || acked >= acked_step
             || progress.saturating_mul(self.ring.bytes() as u64)
                 >= (config.window_bytes / 8 * self.ring.frames().max(1)) as u64;
-        if is_due && progress > 0 {
+        // A lone frame is acknowledged before the parent's tick asks for that with a top.
+        let is_lone = acked > 0
+            && self.acked() == position.checked_sub(1)
+            && ctx.now.since(self.last_digest_at) > 2 * config.digest_interval;
+        if (is_due && progress > 0) || is_lone {
             self.queue_digests(ctx);
         } else if acked >= small.max(1) {
             // The source may be waiting with less than a window: it may be short of memory.
@@ -380,7 +389,7 @@ impl Complete {
             changed |= self.lose_patience(ctx, index);
             let link = &self.links[index];
             let behind = link.is_behind(&self.ring);
-            let needs_top = link.is_unconfirmed() || behind || link.top.stable_seen < self.stable;
+            let needs_top = link.is_unconfirmed() || behind || self.needs_stable(link);
             if needs_top && has_start {
                 busy |= ctx.peers.get(peer).up || (behind && !link.is_left_behind());
                 self.queue_top(ctx, index);
@@ -394,6 +403,20 @@ impl Complete {
             self.on_acked(ctx);
         }
         self.tick_up(ctx) || busy
+    }
+
+    /// Whether a child must learn the stable position. It uses that to evict frames, so a few small
+    /// ones can wait for as long as this node keeps them too.
+    pub(super) fn needs_stable(&self, link: &Downstream) -> bool {
+        let seen = link.top.stable_seen;
+        let is_small_and_kept = |seq| {
+            self.ring
+                .get(seq)
+                .is_some_and(|entry| entry.frame.len() <= SMALL_FRAME_BYTES)
+        };
+        seen < self.stable
+            && (self.stable - seen > STABLE_LAG_MAX
+                || !(seen + 1..=self.stable).all(is_small_and_kept))
     }
 
     /// Skips a gap that has outlasted the policy's patience, if no single neighbour can tell that

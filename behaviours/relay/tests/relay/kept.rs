@@ -368,3 +368,38 @@ fn lossy_timed_flow_delivers_whole_messages_or_reports_the_break() {
     }
     assert!((150..280).contains(&whole), "{whole}");
 }
+
+/// A chain with a sink at its end, after one frame.
+fn open_chain() -> Net {
+    let mut net = net(Class::Complete, 64);
+    net.sink(3, None);
+    join(&mut net);
+    net.stream(0, 0, 1, ms(2_000));
+    net
+}
+
+#[test]
+fn lone_frame_costs_about_one_control_frame_per_link() {
+    let mut net = open_chain();
+    let received = |net: &Net| -> usize { net.nodes.iter().map(|node| node.verdicts.len()).sum() };
+    let before = received(&net);
+
+    net.stream(0, 1, 50, ms(1_000));
+
+    assert_eq!(net.numbers(3), range(0..51));
+    let data = 50 * 3;
+    let control = received(&net) - before - data;
+    assert!(control <= data * 5 / 4, "{control} control frames");
+}
+
+#[test]
+fn lone_frames_expire_at_every_node() {
+    let mut net = open_chain();
+    net.stream(0, 1, 3, ms(1_000));
+
+    net.run_for(KEEP_FOR + ms(2_000));
+
+    for node in 0..4 {
+        assert_eq!(net.stats(node, 0).progress.held, 0, "node {node}");
+    }
+}

@@ -95,9 +95,7 @@ impl Membership {
     /// Returns the public node that passes on this node's joins, if they would take a circuit.
     fn proxy(&self, ctx: &Ctx) -> Option<NodeId> {
         let root = self.joining_at().or(self.admitted_by())?;
-        let needs_circuit =
-            ctx.me.is_behind_router() && root.is_behind_router() && !ctx.is_connected(root.id);
-        if !needs_circuit
+        if !ctx.needs_circuit(root)
             || self.registration.route == JoinRoute::Direct
             || !self.allows_proxy(ctx, self.role(), &self.programs.declare())
         {

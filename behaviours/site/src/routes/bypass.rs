@@ -14,6 +14,10 @@ use super::wire::Cursor;
 pub(super) const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for the witness's reply, including a dial, and the minimum interval between requests.
 pub(super) const WITNESS_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Replaces both timeouts if the next step would take a new circuit. The usual cause of a delay is
+/// then a busy relay, and all its homes would dial the same node through it.
+pub(super) const CIRCUIT_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Lookups per second below which no witness is needed: 15 s after a single lookup.
 pub(super) const LOOKUPS_MIN: f32 = 1e-3;
 /// The request to a witness: the empty page after the last node, which released nodes can decode.

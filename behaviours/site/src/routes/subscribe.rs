@@ -7,7 +7,7 @@ use opus_core::{NodeId, OverlayId, Time};
 use opus_model::Position;
 
 use super::{
-    bypass::{LIST_TIMEOUT, LOOKUPS_MIN, WITNESS_CURSOR, WITNESS_TIMEOUT},
+    bypass::{CIRCUIT_TIMEOUT, LIST_TIMEOUT, LOOKUPS_MIN, WITNESS_CURSOR, WITNESS_TIMEOUT},
     replica::Replica,
     router::{Router, SETTLE_TIME},
     sample::Requester,
@@ -95,7 +95,13 @@ impl Router<'_> {
         if is_root || upstream == root_id {
             route.agent.list_due = None;
         } else {
-            let due = *route.agent.list_due.get_or_insert(now + LIST_TIMEOUT);
+            let can_wait = route.has_cache() && self.ctx.needs_circuit(&root);
+            let timeout = if can_wait {
+                CIRCUIT_TIMEOUT
+            } else {
+                LIST_TIMEOUT
+            };
+            let due = *route.agent.list_due.get_or_insert(now + timeout);
             self.ctx.timers.set_earliest(Timer::Bypass, due);
         }
         let before = std::mem::replace(&mut route.dialled, dialled);
@@ -286,7 +292,12 @@ impl Router<'_> {
         {
             self.ctx.unwant(former, overlay, Interest::Witness);
         }
-        route.agent.witness_due = now + WITNESS_TIMEOUT;
+        let timeout = if self.ctx.needs_circuit(&witness) {
+            CIRCUIT_TIMEOUT
+        } else {
+            WITNESS_TIMEOUT
+        };
+        route.agent.witness_due = now + timeout;
         route.agent.awaits_witness = true;
         self.ctx
             .timers

@@ -162,3 +162,19 @@ fn reports_much_tighter_error_bound() {
         "a width of 0 covers nothing"
     );
 }
+
+#[test]
+fn report_repeats_only_undelivered_sets() {
+    let mut reporter = Reporter::new(7);
+    let first = compose(&mut reporter, 1.0).seq;
+    let second = compose(&mut reporter, 2.0).seq;
+
+    reporter.on_delivered(first);
+    assert_eq!(lengths(&compose(&mut reporter, 2.0)), [1]);
+    assert!(!reporter.is_settled());
+
+    reporter.on_delivered(second);
+    let report = compose(&mut reporter, 2.0);
+    assert_eq!((report.seq, lengths(&report)), (second, vec![]));
+    assert!(reporter.is_settled());
+}

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use opus_core::{Hint, HomeRouter};
+
 use super::{cell::form_cell, *};
 use crate::routes::{Offer, Offers, Page, Port, REPLICAS_MAX, RouteMessage, Serving};
 
@@ -367,4 +369,27 @@ fn ignores_page_that_does_not_advance_or_is_not_the_roots() {
         let is_page = |event: &Event| matches!(event, Event::ReplicaPage { .. }).then_some(());
         assert_eq!(events(&net, 2, is_page).len(), usize::from(is_taken));
     }
+}
+
+#[test]
+fn home_with_a_list_outwaits_a_slow_agent_before_it_takes_a_circuit() {
+    let (mut net, overlay) = service(5, &[0]);
+    for home in [0, 4] {
+        net.command(
+            node(home),
+            Command::Hint(Hint::behind(HomeRouter::KeepsPorts)),
+        );
+    }
+    form_cell(&mut net, &[3, 4], 3);
+    subscribe(&mut net, overlay, 4, 0.0);
+    net.run_for(Duration::from_secs(1));
+    net.disconnect(node(0), node(4));
+
+    net.lose_if(|_, from, to, _| (from, to) == (node(3), node(4)));
+    net.run_for(Duration::from_secs(8));
+    assert_eq!(subscribers(&net, overlay), [node(3)]);
+    assert_eq!(replicas(&net, 4), [node(0)]);
+
+    net.run_for(Duration::from_secs(6));
+    assert!(subscribers(&net, overlay).contains(&node(4)));
 }
