@@ -24,6 +24,9 @@ const LAG_FRAMES_MIN: u64 = 3;
 const MISSED_POINTS: u8 = 10;
 /// A pause of the node's reports from which a stream is silent: one report is missing.
 const SILENCE: Duration = Duration::from_millis(400);
+/// The same for a stream of lone frames, which pauses after each. Earlier queries would outnumber
+/// its frames, and could hardly find a lag of [`LAG_FRAMES_MIN`].
+const SILENCE_SPARSE: Duration = Duration::from_millis(2_500);
 /// Shortest interval between two queries of the grandparent.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
 /// A silence causes queries for this long. Gossip covers the time after it.
@@ -44,8 +47,7 @@ const BACKOFF: (Duration, Duration) = (Duration::from_secs(10), Duration::from_s
 pub(crate) struct Starvation {
     /// The deadline of the overlay's frames; `None` for complete flows, and before the first frame.
     deadline: Option<Duration>,
-    progressed_at: Time,
-    steady_reports: u8,
+    arrivals: Arrivals,
     attached_at: Time,
     asked_at: Time,
     /// Frames that the grandparent or the parent has, and frames that another member has.
@@ -62,6 +64,33 @@ pub(crate) struct Starvation {
     relapses: u32,
     excuses: u8,
     leaves_from: Time,
+}
+
+/// The rhythm of the node's reports that frames have arrived.
+#[derive(Debug, Default)]
+struct Arrivals {
+    last_at: Time,
+    steady_reports: u8,
+    /// Reports in a row of a single frame.
+    lone_reports: u8,
+}
+
+impl Arrivals {
+    fn record(&mut self, now: Time, frames: u64) {
+        let extend = |run: u8, continues: bool| if continues { run.saturating_add(1) } else { 0 };
+        self.steady_reports = extend(self.steady_reports, now.since(self.last_at) <= ASKS_FOR);
+        self.lone_reports = extend(self.lone_reports, frames == 1);
+        self.last_at = now;
+    }
+
+    /// The pause from which the stream is silent.
+    const fn silence_min(&self) -> Duration {
+        if self.lone_reports >= STEADY_REPORTS {
+            SILENCE_SPARSE
+        } else {
+            SILENCE
+        }
+    }
 }
 
 /// A frame that another member has, and this one lacks.
@@ -103,15 +132,9 @@ impl Starvation {
         }
     }
 
-    /// Records that the member's own frames have advanced.
-    pub(crate) fn on_progress(&mut self, now: Time, deadline: Option<Duration>) {
-        let is_steady = now.since(self.progressed_at) <= ASKS_FOR;
-        self.steady_reports = if is_steady {
-            self.steady_reports.saturating_add(1)
-        } else {
-            0
-        };
-        self.progressed_at = now;
+    /// Records that the member's own flow has advanced by `frames`.
+    pub(crate) fn on_progress(&mut self, now: Time, frames: u64, deadline: Option<Duration>) {
+        self.arrivals.record(now, frames);
         self.deadline = deadline;
     }
 
@@ -124,7 +147,7 @@ impl Starvation {
             return;
         }
         let is_near = cx.tree.path().take(2).any(|id| id == from);
-        let is_flowing = now.since(self.progressed_at) < ASKS_FOR && age < ASKS_FOR;
+        let is_flowing = now.since(self.arrivals.last_at) < ASKS_FOR && age < ASKS_FOR;
         let misses_less =
             is_flowing && feed.missed() >= theirs.missed.saturating_add(MISSED_POINTS);
         let is_ahead = theirs.top >= feed.top(theirs.flow).saturating_add(LAG_FRAMES_MIN);
@@ -175,8 +198,9 @@ impl Starvation {
             self.relapses = 0;
             self.excuses = 0;
         }
-        let silence = now.since(self.progressed_at);
-        let expects_frames = self.steady_reports >= STEADY_REPORTS && silence <= ASKS_FOR;
+        let silence = now.since(self.arrivals.last_at);
+        let silence_min = self.arrivals.silence_min();
+        let expects_frames = self.arrivals.steady_reports >= STEADY_REPORTS && silence <= ASKS_FOR;
         // Only a shaped tree keeps a connection to the grandparent.
         let interval = if cx.tree.is_shaped() || self.has_evidence(now) {
             ASK_INTERVAL
@@ -187,7 +211,8 @@ impl Starvation {
             && self.left_at.is_some_and(|at| now.since(at) <= ASKS_FOR);
         let has_doubts = self.has_evidence(now)
             || ((self.far.is_some() || has_just_left) && silence >= SILENCE)
-            || (expects_frames && (silence >= SILENCE || cx.tree.feed().missed() >= MISSED_POINTS))
+            || (expects_frames
+                && (silence >= silence_min || cx.tree.feed().missed() >= MISSED_POINTS))
             || (expects_frames
                 && cx.tree.is_shaped()
                 && now.since(self.asked_at) >= config::HEARTBEAT);
@@ -198,7 +223,7 @@ impl Starvation {
         if has_doubts || self.near.is_some() || self.far.is_some() {
             cx.set_timer(Timer::Starvation, now + ASK_INTERVAL / 4);
         } else if expects_frames {
-            cx.set_timer(Timer::Starvation, self.progressed_at + SILENCE);
+            cx.set_timer(Timer::Starvation, self.arrivals.last_at + silence_min);
         }
     }
 
@@ -223,7 +248,7 @@ impl Starvation {
         // A weak line of its own would still pass some frames.
         let feed = cx.tree.feed();
         let is_cut_off =
-            feed.bytes() == 0 || (now.since(self.progressed_at) >= PATIENCE && !feed.is_bulk());
+            feed.bytes() == 0 || (now.since(self.arrivals.last_at) >= PATIENCE && !feed.is_bulk());
         if is_relapse && is_cut_off && self.excuses < EXCUSES_MAX {
             self.excuses += 1;
         } else if is_relapse {
@@ -276,5 +301,23 @@ fn ask_ancestors(cx: &mut Ctx<'_>, known: &mut Discovery) {
     } else if !cx.local.rtts.unreachable(cx.local.now, grandparent.id) {
         // A measurement also passes the address to the node.
         cx.measure(&grandparent);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_run_of_lone_frames_excuses_longer_pauses() {
+        let mut arrivals = Arrivals::default();
+        for second in 0..STEADY_REPORTS.into() {
+            assert_eq!(arrivals.silence_min(), SILENCE);
+            arrivals.record(Time::from_secs(second), 1);
+        }
+        assert_eq!(arrivals.silence_min(), SILENCE_SPARSE);
+
+        arrivals.record(Time::from_secs(6), 2);
+        assert_eq!(arrivals.silence_min(), SILENCE);
     }
 }

@@ -209,6 +209,10 @@ impl Ctx {
             .find(|helper| self.is_connected(helper.id))
     }
 
+    pub(crate) fn is_helper(&self, peer: NodeId) -> bool {
+        self.links.helpers.iter().any(|helper| helper.id == peer)
+    }
+
     /// Returns all connected peers.
     pub(crate) fn peers(&self) -> Vec<NodeId> {
         self.links.allowances.keys().copied().collect()

@@ -159,8 +159,11 @@ impl Member {
         progress: FlowProgress,
         deadline: Option<Duration>,
     ) {
+        let frames = progress
+            .top
+            .saturating_sub(self.tree.feed().top(progress.flow));
         self.tree.feed_mut().on_progress(local.now, progress);
-        self.starvation.on_progress(local.now, deadline);
+        self.starvation.on_progress(local.now, frames, deadline);
         self.review_starvation(local);
     }
 

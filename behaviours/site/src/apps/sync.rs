@@ -3,7 +3,8 @@
 //! Newly connected peers send each other the first page of a digest. The receiver pulls the entries
 //! that it lacks together with the next page, so it controls the pace. A change is pushed
 //! immediately to all connected peers except its sender, and each forwards it if it is new there. A
-//! digest to a random peer every minute recovers pushes that a full queue dropped.
+//! digest to a random peer every minute recovers pushes that a full queue dropped. A home forwards
+//! only to public nodes and within its local network.
 
 use opus_apps::{App, AppRef, SignedApp, SignedError, overlay_of};
 use opus_core::{NodeId, Offence, OverlayId, Time};
@@ -233,9 +234,13 @@ fn have(ctx: &Ctx, overlay: OverlayId) -> Option<Message> {
     })
 }
 
-fn push(ctx: &mut Ctx, except: Option<NodeId>, message: &Message) {
+/// Sends a change that came `from` a peer, or from this node.
+fn push(ctx: &mut Ctx, from: Option<NodeId>, message: &Message) {
+    // Other homes hear of it from their own public nodes.
+    let spares_homes = from.is_some() && ctx.me.is_behind_router() && ctx.helper().is_some();
     for peer in ctx.peers() {
-        if Some(peer) != except {
+        let is_spared = spares_homes && !ctx.is_helper(peer) && !ctx.policy.exempt.contains(&peer);
+        if Some(peer) != from && !is_spared {
             ctx.send_bulk(peer, message.clone());
         }
     }

@@ -48,6 +48,14 @@ impl Site {
         let Some(membership) = self.memberships.get_mut(overlay) else {
             return;
         };
+        if root.is_behind_router()
+            && !announcement.gone
+            && membership.has_source()
+            && ctx.directory.has_many_senders(overlay)
+        {
+            membership.takeover.record_new_root(now, root.id);
+        }
+
         let (is_rooted, takeover) = (membership.is_rooted(), &mut membership.takeover);
         if !is_rooted {
             if let Some(claim) = takeover.claim()
@@ -87,7 +95,9 @@ impl Site {
             self.ctx
                 .timers
                 .set_earliest(Timer::Claim(overlay), now + watch::LAST_CHANCE);
-        } else if !self.measurements.is_checking(root.id) {
+        } else if !self.measurements.is_checking(root.id) && !self.ctx.needs_circuit(root) {
+            // The probe uses no circuit, so it would take a live home for dead.
+
             self.measurements.check(&mut self.ctx, root.id);
         }
     }
@@ -435,7 +445,9 @@ impl Site {
             return;
         };
         let has_one_source = !self.ctx.directory.has_many_senders(overlay);
-        let held = if !membership.is_rooted() {
+        let held = if membership.takeover.is_new_root(now, rival) {
+            true
+        } else if !membership.is_rooted() {
             membership.takeover.lost = Some(rival);
             has_one_source && self.concessions.blocks_source(now, overlay, rival)
         } else if has_one_source && membership.takeover.is_contesting(now, rival) {

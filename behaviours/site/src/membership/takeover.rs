@@ -19,6 +19,10 @@ const OVERRIDE_BACKOFF: Duration = Duration::from_secs(600);
 /// Time after an override in which the same root's return proves that it is alive. It covers one
 /// unanswered claim of each node, three times over.
 const CONTEST_TIME: Duration = Duration::from_secs(30);
+/// Time for which the senders of a group leave a newly announced root at home in office. All of
+/// them need a circuit to it first, and each further takeover would add to the relay's queue.
+const NEW_ROOT_GRACE: Duration = Duration::from_secs(15);
+
 /// Minimum interval between two notices to the children that the root is lost. A notice could
 /// otherwise loop in a changing tree.
 const LOSS_NOTICE_INTERVAL: Duration = Duration::from_secs(5);
@@ -29,6 +33,8 @@ pub(crate) struct Takeover {
     claim: Option<RootClaim>,
     /// The root that this node last overrode, and when.
     overridden: Option<(NodeId, Time)>,
+    /// The root at home that a sender here last learnt of, and when.
+    new_root: Option<(NodeId, Time)>,
     /// When the children were last notified that the root is lost.
     loss_noticed: Option<Time>,
     /// The root that this node has lost, until it shows that it is alive.
@@ -102,6 +108,15 @@ impl Takeover {
 
     pub(crate) fn is_watching(&self, peer: NodeId) -> bool {
         self.watched.is_some_and(|(root, _)| root == peer)
+    }
+
+    pub(crate) fn record_new_root(&mut self, now: Time, root: NodeId) {
+        self.new_root = Some((root, now));
+    }
+
+    /// Returns whether `root` is too new for its silence to mean that it is dead.
+    pub(crate) fn is_new_root(&self, now: Time, root: NodeId) -> bool {
+        is_recent(self.new_root, now, root, NEW_ROOT_GRACE)
     }
 
     pub(crate) fn record_override(&mut self, now: Time, root: NodeId) {

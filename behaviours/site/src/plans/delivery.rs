@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use opus_core::{Contact, NodeId, OverlayId, Time};
+use rand::RngExt;
 
 use super::target_watch::TargetWatch;
 use crate::ctx::{Ctx, Interest};
@@ -14,6 +15,9 @@ const PRIOR_DUE: f64 = 200.0;
 const PRIOR_MISSED: f64 = 1.0;
 /// Time constant of the exponential decay.
 const MEMORY: Duration = Duration::from_secs(60);
+/// Chance that a report with missed frames makes a home open a circuit to the root. One stall of a
+/// helper hits all its guests, so only lasting misses should.
+const CIRCUIT_CHANCE: f64 = 0.1;
 
 /// The delivery to this node's sinks in one overlay, and their complaint to the root.
 #[derive(Debug, Default)]
@@ -28,6 +32,13 @@ impl SinkDelivery {
     pub(super) fn record(&mut self, now: Time, due: u64, on_time: u64) {
         self.stats.record(now, due, on_time);
         self.target.record(now, due, on_time);
+    }
+
+    /// Returns whether a complaint is worth a connection to `root`.
+    pub(super) fn may_dial(&self, ctx: &mut Ctx, root: &Contact, has_just_missed: bool) -> bool {
+        self.complaint == Some(root.id)
+            || !ctx.needs_circuit(root)
+            || (has_just_missed && ctx.rng.random_bool(CIRCUIT_CHANCE))
     }
 
     /// Keeps a connection to `root` for complaints, and releases any previous one.

@@ -19,6 +19,10 @@ pub(crate) const RELAY_NODES_MAX: usize = 64;
 /// Number of relay nodes up to which other nodes are added to the sinks. A source and a single sink
 /// would have only one path.
 const RELAY_NODES_MIN: usize = 8;
+/// Maximum number of homes in a plan, besides the source. Each monitored link between two of them
+/// takes a circuit and a hole punch. Overflow: the tree serves the others.
+pub(super) const HOMES_MAX: usize = 8;
+
 /// Time for which an unresponsive node is excluded.
 const EXCLUSION: Duration = Duration::from_secs(30);
 /// Minimum interval between two updates of the mesh for changed positions. Measuring a new link
@@ -78,8 +82,14 @@ impl RelayNodes {
         &mut self,
         now: Time,
         me: &Contact,
-        candidates: Candidates,
+        mut candidates: Candidates,
     ) -> (Vec<Contact>, Vec<NodeId>) {
+        // Homes keep their places, because their links were costly.
+        candidates
+            .sinks
+            .sort_by_key(|sink| sink.is_behind_router() && !self.is_sink(sink.id));
+
+        let mut homes = 0;
         let mut chosen: BTreeMap<NodeId, (Contact, bool)> = BTreeMap::new();
         chosen.insert(me.id, (me.clone(), false));
         let sinks = candidates.sinks.into_iter().map(|contact| (contact, true));
@@ -97,10 +107,11 @@ impl RelayNodes {
                 .nodes
                 .get(&contact.id)
                 .is_some_and(|node| node.excluded_until > now);
-            if chosen.len() < limit && !is_excluded {
-                chosen
-                    .entry(contact.id)
-                    .or_insert_with(|| (contact, is_sink));
+            let has_room =
+                chosen.len() < limit && (homes < HOMES_MAX || !contact.is_behind_router());
+            if has_room && !is_excluded && !chosen.contains_key(&contact.id) {
+                homes += usize::from(contact.is_behind_router());
+                chosen.insert(contact.id, (contact, is_sink));
             }
         }
         let mut added = Vec::new();
@@ -307,6 +318,8 @@ impl RelayNode {
 
 #[cfg(test)]
 mod tests {
+    use opus_core::{Hint, HomeRouter};
+
     use super::*;
 
     fn contacts(ids: std::ops::Range<u32>) -> Vec<Contact> {
@@ -346,5 +359,28 @@ mod tests {
         };
         nodes.select(later, &me, many);
         assert_eq!(nodes.ids().len(), RELAY_NODES_MAX);
+    }
+
+    #[test]
+    fn takes_few_homes_and_keeps_them() {
+        let mut nodes = RelayNodes::default();
+        let me = Contact::bare(NodeId::from_index(0));
+        let town = |homes| {
+            let mut sinks = contacts(homes);
+            for sink in &mut sinks {
+                sink.hint = Hint::behind(HomeRouter::KeepsPorts);
+            }
+            sinks.extend(contacts(100..103));
+            Candidates {
+                sinks,
+                others: Vec::new(),
+            }
+        };
+
+        let (added, _) = nodes.select(Time::ZERO, &me, town(30..60));
+        assert_eq!(added.len(), 1 + HOMES_MAX + 3);
+
+        let changes = nodes.select(Time::ZERO, &me, town(1..60));
+        assert_eq!(changes, (Vec::new(), Vec::new()));
     }
 }

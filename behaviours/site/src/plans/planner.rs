@@ -18,7 +18,7 @@ use super::{
     delivery::DeliveryStats,
     job::{Forecast, Job, Planned},
     mesh,
-    nodes::{Candidates, DueAssignments, RELAY_NODES_MAX, RelayNodes},
+    nodes::{Candidates, DueAssignments, HOMES_MAX, RELAY_NODES_MAX, RelayNodes},
     overload::Overload,
     rollout::Rollout,
     target::{PlanTarget, TargetSearch},
@@ -172,7 +172,8 @@ impl Planner {
             .iter()
             .filter(|(id, member)| *id != me && member.state == MemberState::Joined);
         let joined: Vec<&Contact> = joined.map(|(_, member)| &member.contact).collect();
-        let is_small = joined.len() < RELAY_NODES_MAX;
+        let homes = joined.iter().filter(|sink| sink.is_behind_router()).count();
+        let is_small = joined.len() < RELAY_NODES_MAX && homes <= HOMES_MAX;
         let needs_plan = |id: NodeId| {
             let is_below = self
                 .reports

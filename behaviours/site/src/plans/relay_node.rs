@@ -184,7 +184,8 @@ impl Plans<'_> {
         };
         let is_planned = self.assignments.contains(overlay);
         let complains = !is_planned && delivery.is_below(target);
-        delivery.set_complaint(self.ctx, overlay, complains.then_some(&root));
+        let dials = complains && delivery.may_dial(self.ctx, &root, on_time < due);
+        delivery.set_complaint(self.ctx, overlay, dials.then_some(&root));
         if (is_planned || complains) && self.ctx.is_connected(root.id) {
             self.ctx.send(
                 root.id,

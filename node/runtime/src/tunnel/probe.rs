@@ -18,7 +18,10 @@ use tokio::{
 
 use crate::{
     runtime::Handle,
-    sys::listeners::{Listeners, is_listening},
+    sys::{
+        diag::confirms_listener,
+        listeners::{Listeners, is_listening},
+    },
 };
 
 /// Interval between two rounds of tests.
@@ -84,13 +87,23 @@ async fn find_listed(
         if addresses().next().is_none() {
             continue;
         }
-        let listeners = Listeners::read(is_udp).await?;
+        let mut listeners = None;
         for (&port, is_settled) in settled.iter_mut().filter(|(port, _)| port.udp == is_udp) {
             let own: Vec<_> = addresses()
                 .filter(|at| at.port == port)
                 .map(|at| at.ip)
                 .collect();
-            let ips = listeners.find_server(port.port, &own, is_settled);
+
+            // For its list, the kernel walks its whole table of connections, which takes milliseconds.
+            let mut ips = own.clone();
+            ips.retain(|&ip| !is_udp && confirms_listener((ip, port.port).into()));
+            *is_settled |= !ips.is_empty();
+            if ips.is_empty() {
+                if listeners.is_none() {
+                    listeners = Listeners::read(is_udp).await;
+                }
+                ips = listeners.as_ref()?.find_server(port.port, &own, is_settled);
+            }
             found.extend(ips.into_iter().map(|ip| (port, ip)));
         }
     }

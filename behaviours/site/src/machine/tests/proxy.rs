@@ -1,17 +1,24 @@
 //! Tests of joins through a proxy. Node 0 is a root at home, and node 1 the only public node.
 
+use std::{cell::RefCell, rc::Rc};
+
 use opus_core::{Hint, HomeRouter};
 
 use super::*;
 use crate::{Programs, wire::JoinRequest};
 
-fn town(nodes: u32, root_hint: Hint) -> (Net<Site>, OverlayId) {
+fn homes(nodes: u32) -> Net<Site> {
     let mut net = net(nodes);
     for home in (0..nodes).filter(|&index| index != 1) {
         net.connect(node(home), node(1));
         net.command(node(home), Command::Hint(at_home()));
         net.command(node(home), Command::Helpers(vec![Contact::bare(node(1))]));
     }
+    net
+}
+
+fn town(nodes: u32, root_hint: Hint) -> (Net<Site>, OverlayId) {
+    let mut net = homes(nodes);
     net.command(node(0), Command::Hint(root_hint));
 
     deploy(&mut net, 0, &spec("a", 1));
@@ -122,4 +129,55 @@ fn forged_generation_blocks_no_later_join() {
         net.machine(node(0)).members(overlay)[0].contact.hint,
         at_home()
     );
+}
+
+#[test]
+fn home_forwards_changes_only_to_public_nodes() {
+    let (mut net, _) = town(5, at_home());
+    net.connect_all();
+    net.run_for(Duration::from_secs(1));
+    let senders = Rc::new(RefCell::new(Vec::new()));
+    let recorded = Rc::clone(&senders);
+    net.lose_if(move |_, from, to, message| {
+        if to == node(4) && matches!(message, Message::Have { .. }) {
+            recorded.borrow_mut().push(from);
+        }
+        false
+    });
+
+    deploy(&mut net, 0, &spec("b", 1));
+    net.run_for(Duration::from_secs(1));
+
+    assert_eq!(*senders.borrow(), [node(0), node(1)]);
+}
+
+#[test]
+fn senders_keep_a_new_root_at_home_while_their_circuits_are_slow() {
+    let mut net = homes(6);
+    let mut group = spec("a", 1);
+    group.kind = AppKind::MultiSender;
+    deploy(&mut net, 0, &group);
+    net.run_for(Duration::from_secs(1));
+    let overlay = net.machine(node(0)).overlay_of(&app()).unwrap();
+    let root = |net: &Net<Site>| {
+        net.machine(node(1))
+            .ctx
+            .directory
+            .root(overlay)
+            .cloned()
+            .unwrap()
+    };
+
+    net.dials_connect = false;
+    for home in 2..6 {
+        attach(&mut net, home, 1, Role::Source);
+    }
+    net.run_for(Duration::from_millis(500));
+    let first = root(&net);
+    net.run_for(Duration::from_secs(13));
+    assert_eq!(root(&net), first);
+
+    net.crash(first.root.id);
+    net.run_for(Duration::from_secs(25));
+    assert_ne!(root(&net).root.id, first.root.id);
 }
