@@ -21,6 +21,8 @@ pub(crate) const SYNC_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) const JOIN_RETRY_MIN: Duration = Duration::from_secs(1);
 /// Maximum delay between two joins.
 pub(crate) const JOIN_RETRY_MAX: Duration = Duration::from_secs(60);
+/// Chance per second that a receiver at home opens a circuit to its root for upkeep.
+pub(crate) const CIRCUIT_CHANCE: f64 = 0.1;
 /// Time in which a root must confirm that it has a live source.
 pub(crate) const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 

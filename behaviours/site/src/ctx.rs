@@ -192,6 +192,12 @@ impl Ctx {
         self.links.allowances.contains_key(&peer)
     }
 
+    /// Decides by chance whether to open a circuit to a root now, for a need that recurs each
+    /// second. One stall of a helper hits all its guests, so only a lasting need should.
+    pub(crate) fn draws_circuit(&mut self) -> bool {
+        self.rng.random_bool(config::CIRCUIT_CHANCE)
+    }
+
     /// Returns whether a message to `peer` would first take a circuit between two homes.
     pub(crate) fn needs_circuit(&self, peer: &Contact) -> bool {
         self.me.is_behind_router() && peer.is_behind_router() && !self.is_connected(peer.id)

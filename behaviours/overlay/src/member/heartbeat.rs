@@ -81,6 +81,12 @@ impl Member {
         if self.tree.update_parent(local.now, &down) {
             self.reconsider(local);
         }
+        if !was_rooted && self.is_below_stranded_home(local) {
+            self.tree.send_leave(local, from, LeaveReason::Moved, None);
+            self.orphan(local, None);
+            return;
+        }
+
         if let Some(landmarks) = down.landmarks.take()
             && down.landmarks_serial != self.tree.landmarks().serial()
         {
@@ -114,6 +120,17 @@ impl Member {
         if down.pressure > Pressure::None {
             self.improve(local);
         }
+    }
+
+    /// Whether this public member hangs below a home without a path to the root. It may be the only
+    /// parent that the home can reach, so it must search itself.
+    fn is_below_stranded_home(&self, local: &Local) -> bool {
+        // The home may have learnt of its router only after it took this child.
+        let is_below_home = self.tree.parent().is_some_and(|parent| {
+            parent.contact.is_behind_router()
+                || self.discovery.contact(parent.contact.id).is_behind_router()
+        });
+        is_below_home && local.hint.router().is_none() && !self.tree.is_rooted(local)
     }
 
     /// Handles a heartbeat from a child.

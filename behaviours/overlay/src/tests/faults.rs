@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use opus_core::{
-    Seed,
+    Hint, HomeRouter, Seed,
     testing::{LinkFault, test_seed},
 };
 use proptest::prelude::*;
@@ -116,6 +116,44 @@ fn tree_follows_a_new_root() {
     assert_eq!(world.parents()[&20], None);
     assert_eq!(world.attached(), 39);
     assert!(world.looped().is_none());
+}
+
+#[test]
+fn public_member_leaves_a_home_that_needs_it_as_its_parent() {
+    let mut world = World::new(7, 3);
+    world.command(0, Command::Hint(Hint::behind(HomeRouter::ChangesPorts)));
+    world.lose(|from, to, _| from != id(1) && to != id(1));
+    world.join_all(Duration::from_secs(1));
+    let helper = vec![super::contact(1)];
+    world.command(
+        2,
+        Command::Introduce {
+            overlay: OVERLAY,
+            members: helper,
+            near: false,
+        },
+    );
+    world.run_secs(30);
+    assert_eq!(
+        world.parents(),
+        [(0, None), (1, Some(0)), (2, Some(1))].into()
+    );
+
+    for index in 0..3 {
+        world.command(
+            index,
+            Command::Reroot {
+                overlay: OVERLAY,
+                root: super::contact(2),
+            },
+        );
+    }
+    world.run_secs(30);
+
+    assert_eq!(
+        world.parents(),
+        [(0, Some(1)), (1, Some(2)), (2, None)].into()
+    );
 }
 
 #[test]

@@ -50,6 +50,7 @@ impl Site {
         };
         if root.is_behind_router()
             && !announcement.gone
+            && announcement.revision == 0
             && membership.has_source()
             && ctx.directory.has_many_senders(overlay)
         {
@@ -446,6 +447,12 @@ impl Site {
         };
         let has_one_source = !self.ctx.directory.has_many_senders(overlay);
         let held = if membership.takeover.is_new_root(now, rival) {
+            if membership.joining_at().is_some() {
+                // The next claim follows a join, whose backoff could far outlast the grace period.
+                self.ctx
+                    .timers
+                    .set_earliest(Timer::Join(overlay), now + config::CLAIM_TIMEOUT);
+            }
             true
         } else if !membership.is_rooted() {
             membership.takeover.lost = Some(rival);

@@ -92,6 +92,13 @@ fn send_heartbeat(site: &mut Site, now: Time, overlay: OverlayId, root: &Contact
     } else {
         census::HEARTBEAT_INTERVAL
     };
+    let can_wait =
+        !standby && !membership.has_source() && !membership.takeover.is_watching(root.id);
+    if can_wait && ctx.needs_circuit(root) && !ctx.draws_circuit() {
+        ctx.timers.set(Timer::Watch(overlay), now + interval);
+        return;
+    }
+
     let silence = interval.saturating_mul(membership.takeover.watch(ctx, overlay, root));
     let is_connected = ctx.is_connected(root.id);
     if is_connected {

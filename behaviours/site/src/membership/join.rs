@@ -27,7 +27,7 @@ use crate::{
 const UNANSWERED_MAX: u32 = 2;
 
 /// Joins through a proxy before a receiver dials the root. The first may only make the proxy dial.
-const PROXY_TRIES: u32 = 3;
+const PROXY_TRIES: u32 = 4;
 /// Minimum interval between warnings about refused releases, which retry ten times a second.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 

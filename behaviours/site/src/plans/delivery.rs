@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use opus_core::{Contact, NodeId, OverlayId, Time};
-use rand::RngExt;
 
 use super::target_watch::TargetWatch;
 use crate::ctx::{Ctx, Interest};
@@ -15,9 +14,6 @@ const PRIOR_DUE: f64 = 200.0;
 const PRIOR_MISSED: f64 = 1.0;
 /// Time constant of the exponential decay.
 const MEMORY: Duration = Duration::from_secs(60);
-/// Chance that a report with missed frames makes a home open a circuit to the root. One stall of a
-/// helper hits all its guests, so only lasting misses should.
-const CIRCUIT_CHANCE: f64 = 0.1;
 
 /// The delivery to this node's sinks in one overlay, and their complaint to the root.
 #[derive(Debug, Default)]
@@ -38,7 +34,7 @@ impl SinkDelivery {
     pub(super) fn may_dial(&self, ctx: &mut Ctx, root: &Contact, has_just_missed: bool) -> bool {
         self.complaint == Some(root.id)
             || !ctx.needs_circuit(root)
-            || (has_just_missed && ctx.rng.random_bool(CIRCUIT_CHANCE))
+            || (has_just_missed && ctx.draws_circuit())
     }
 
     /// Keeps a connection to `root` for complaints, and releases any previous one.

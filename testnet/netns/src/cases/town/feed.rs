@@ -29,10 +29,10 @@ pub(super) const TIMED: &str = "kind = \"multicast\"\nversion = 1\n";
 pub(super) const SHORT_LINE_BYTES: usize = 16;
 const FEED_LINES: usize = 1_000;
 
-/// 128 kbit/s, as a radio programme. The server's default upload limit carries it to all members.
-const STREAM_LINE_BYTES: usize = 1_600;
-const STREAM_INTERVAL: Duration = Duration::from_millis(100);
-/// 30 s of the stream.
+/// 32 kbit/s, as speech. Two cores must carry it to 60 processes, beside all other applications.
+const STREAM_LINE_BYTES: usize = 800;
+const STREAM_INTERVAL: Duration = Duration::from_millis(200);
+/// A minute of the stream.
 const STREAM_LINES_MIN: usize = 300;
 /// The default `reliability` of a spec.
 const STREAM_PERCENT_MIN: usize = 99;

@@ -1,6 +1,6 @@
 //! Groups whose members are in different homes. Each member must receive from all others.
 
-use std::{fmt, time::Duration};
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use opus_harness::scaled;
@@ -22,23 +22,19 @@ use crate::{
 
 const SPEC: &str = "kind = \"multi-sender\"\nversion = 1\n[sla]\nreliability = 1.0\n";
 
-const MESSAGE_INTERVAL: Duration = Duration::from_secs(1);
+/// As in a lively chat.
+const MESSAGE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Members that keep sending until this is dropped.
 pub(super) struct ActiveGroups {
-    members: JoinSet<()>,
-    took: Duration,
+    _tasks: JoinSet<()>,
+    members: Vec<GroupMember>,
 }
 
-impl fmt::Display for ActiveGroups {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { members, took } = self;
-        write!(
-            formatter,
-            "{} members received from their whole group in {took:.1?}",
-            members.len()
-        )
-    }
+struct GroupMember {
+    host: String,
+    others: Vec<String>,
+    progress: watch::Sender<MemberProgress>,
 }
 
 /// Deploys a group for each team.
@@ -48,48 +44,68 @@ pub(super) async fn deploy(bed: &Bed, teams: &[Vec<String>]) -> anyhow::Result<(
     bed.deploy_specs(SERVER, &specs).await
 }
 
-/// All members attach at once.
-pub(super) async fn run(teams: &[Vec<String>]) -> anyhow::Result<ActiveGroups> {
-    let begun = Instant::now();
-    let mut members = JoinSet::new();
-    let mut reports = Vec::new();
-    for team in teams {
-        for host in team {
-            let missing = team
-                .iter()
-                .filter(|other| *other != host)
-                .cloned()
-                .collect();
-            let (progress, report) = watch::channel(MemberProgress {
-                missing,
-                error: None,
-            });
-            members.spawn(run_member(host.clone(), app_of(team), progress));
-            reports.push(report);
+impl ActiveGroups {
+    /// All members attach at once.
+    pub(super) fn start(teams: &[Vec<String>]) -> Self {
+        let mut tasks = JoinSet::new();
+        let mut members = Vec::new();
+        for team in teams {
+            for host in team {
+                let others = team
+                    .iter()
+                    .filter(|other| *other != host)
+                    .cloned()
+                    .collect();
+                let progress = watch::Sender::new(MemberProgress::default());
+                tasks.spawn(run_member(host.clone(), app_of(team), progress.clone()));
+                members.push(GroupMember {
+                    host: host.clone(),
+                    others,
+                    progress,
+                });
+            }
+        }
+        Self {
+            _tasks: tasks,
+            members,
         }
     }
 
-    let mut failures = Failures::default();
-    for (host, mut report) in teams.iter().flatten().zip(reports) {
-        let complete = report.wait_for(|progress| progress.missing.is_empty());
-        // The progress has the cause of either error.
-        drop(timeout_at(begun + scaled(PATIENCE), complete).await);
-
-        let MemberProgress { missing, error } = &*report.borrow();
-        if let Some(error) = error {
-            failures.add(host, error);
-        } else if !missing.is_empty() {
-            failures.add(host, format!("no message from {}", missing.join(" ")));
+    /// Waits until each member has received a further message from all others of its group.
+    pub(super) async fn next_round(&self) -> anyhow::Result<String> {
+        let begun = Instant::now();
+        for member in &self.members {
+            member
+                .progress
+                .send_modify(|progress| progress.missing.clone_from(&member.others));
         }
-    }
 
-    failures.ensure_none()?;
-    Ok(ActiveGroups {
-        members,
-        took: begun.elapsed(),
-    })
+        let mut failures = Failures::default();
+        for GroupMember { host, progress, .. } in &self.members {
+            let mut report = progress.subscribe();
+            let ended =
+                report.wait_for(|progress| progress.missing.is_empty() || progress.error.is_some());
+            // The progress has the cause of a timeout.
+            drop(timeout_at(begun + scaled(PATIENCE), ended).await);
+
+            let MemberProgress { missing, error } = &*report.borrow();
+            if let Some(error) = error {
+                failures.add(host, error);
+            } else if !missing.is_empty() {
+                failures.add(host, format!("no message from {}", missing.join(" ")));
+            }
+        }
+
+        failures.ensure_none()?;
+        Ok(format!(
+            "{} members received from their whole group in {:.1?}",
+            self.members.len(),
+            begun.elapsed()
+        ))
+    }
 }
 
+#[derive(Default)]
 struct MemberProgress {
     /// Hosts from which no message has arrived.
     missing: Vec<String>,

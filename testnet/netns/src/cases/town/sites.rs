@@ -88,7 +88,19 @@ async fn serve(bed: &Bed, owner: &str, deployment: Child, deadline: Instant) -> 
         .context("`deploy` prints no name")?;
     let add = format!("gateway add {app} http://{owner}.test:{GATEWAY_PORT}");
     command(bed, SERVER, &add).await?;
+    request_page(bed, owner).await
+}
 
+/// Requests the page of each deployed site.
+pub(super) async fn visit(bed: &Bed, teams: &[Vec<String>]) -> anyhow::Result<String> {
+    let begun = Instant::now();
+    for team in teams {
+        request_page(bed, &team[1]).await?;
+    }
+    Ok(format!("{} served in {:.1?}", teams.len(), begun.elapsed()))
+}
+
+async fn request_page(bed: &Bed, owner: &str) -> anyhow::Result<()> {
     let mut stream = bed.connect(SERVER, GATEWAY_PORT)?;
     let request = format!("GET / HTTP/1.0\r\nHost: {owner}.test\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
