@@ -531,7 +531,11 @@ impl Complete {
     pub(crate) fn sweep(&mut self, ctx: &mut Ctx<'_>, before: Time) -> bool {
         self.evict_stable(ctx);
         self.ring.compact(before);
-        if self.links.iter().any(|link| self.needs_stable(link)) {
+        if self
+            .links
+            .iter()
+            .any(|link| self.needs_stable(ctx.now, link))
+        {
             ctx.arm_tick();
         }
 

@@ -1,7 +1,9 @@
 //! Control traffic of a complete flow: digests, tops, and reactions to edge and channel changes.
 
+use std::time::Duration;
+
 use bytes::BytesMut;
-use opus_core::NodeId;
+use opus_core::{NodeId, Time};
 
 use super::{
     Complete, LastDigest, Role, Upstream,
@@ -27,6 +29,8 @@ const BACKOFF_TICKS_MAX: u32 = 30;
 /// Number and size of the stable frames that a child need not know to be stable.
 const STABLE_LAG_MAX: u64 = 16;
 const SMALL_FRAME_BYTES: usize = 512;
+/// Time without a further frame after which it learns that all the same.
+const PAUSE: Duration = Duration::from_secs(10);
 
 impl Complete {
     /// Handles a digest from the downstream neighbour `from`.
@@ -389,7 +393,7 @@ impl Complete {
             changed |= self.lose_patience(ctx, index);
             let link = &self.links[index];
             let behind = link.is_behind(&self.ring);
-            let needs_top = link.is_unconfirmed() || behind || self.needs_stable(link);
+            let needs_top = link.is_unconfirmed() || behind || self.needs_stable(ctx.now, link);
             if needs_top && has_start {
                 busy |= ctx.peers.get(peer).up || (behind && !link.is_left_behind());
                 self.queue_top(ctx, index);
@@ -406,16 +410,22 @@ impl Complete {
     }
 
     /// Whether a child must learn the stable position. It uses that to evict frames, so a few small
-    /// ones can wait for as long as this node keeps them too.
-    pub(super) fn needs_stable(&self, link: &Downstream) -> bool {
+    /// ones can wait while more follow, and while this node keeps them too.
+    pub(super) fn needs_stable(&self, now: Time, link: &Downstream) -> bool {
         let seen = link.top.stable_seen;
         let is_small_and_kept = |seq| {
             self.ring
                 .get(seq)
                 .is_some_and(|entry| entry.frame.len() <= SMALL_FRAME_BYTES)
         };
+        let has_paused = || {
+            self.ring
+                .get(self.stable)
+                .is_none_or(|entry| now.since(entry.arrived) >= PAUSE)
+        };
         seen < self.stable
-            && (self.stable - seen > STABLE_LAG_MAX
+            && (has_paused()
+                || self.stable - seen > STABLE_LAG_MAX
                 || !(seen + 1..=self.stable).all(is_small_and_kept))
     }
 

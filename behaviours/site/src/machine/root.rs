@@ -54,7 +54,7 @@ impl Site {
             && membership.has_source()
             && ctx.directory.has_many_senders(overlay)
         {
-            membership.takeover.record_new_root(now, root.id);
+            membership.takeover.record_new_root(now);
         }
 
         let (is_rooted, takeover) = (membership.is_rooted(), &mut membership.takeover);
@@ -446,7 +446,7 @@ impl Site {
             return;
         };
         let has_one_source = !self.ctx.directory.has_many_senders(overlay);
-        let held = if membership.takeover.is_new_root(now, rival) {
+        let held = if membership.takeover.has_new_root(now) {
             if membership.joining_at().is_some() {
                 // The next claim follows a join, whose backoff could far outlast the grace period.
                 self.ctx

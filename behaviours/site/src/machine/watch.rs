@@ -118,7 +118,7 @@ fn send_heartbeat(site: &mut Site, now: Time, overlay: OverlayId, root: &Contact
         (false, true) => SILENCE_MAX,
         (false, false) => config::CLAIM_TIMEOUT,
     };
-    let is_silent = silence >= silence_max && !membership.takeover.is_new_root(now, root.id);
+    let is_silent = silence >= silence_max && !membership.takeover.has_new_root(now);
     let delay = if is_silent { LOST_INTERVAL } else { interval };
     ctx.timers.set(Timer::Watch(overlay), now + delay);
     if is_silent {

@@ -33,8 +33,8 @@ pub(crate) struct Takeover {
     claim: Option<RootClaim>,
     /// The root that this node last overrode, and when.
     overridden: Option<(NodeId, Time)>,
-    /// The root at home that a sender here last learnt of, and when.
-    new_root: Option<(NodeId, Time)>,
+    /// End of the [`NEW_ROOT_GRACE`] of the known root.
+    grace_until: Time,
     /// When the children were last notified that the root is lost.
     loss_noticed: Option<Time>,
     /// The root that this node has lost, until it shows that it is alive.
@@ -110,13 +110,13 @@ impl Takeover {
         self.watched.is_some_and(|(root, _)| root == peer)
     }
 
-    pub(crate) fn record_new_root(&mut self, now: Time, root: NodeId) {
-        self.new_root = Some((root, now));
+    pub(crate) fn record_new_root(&mut self, now: Time) {
+        self.grace_until = now + NEW_ROOT_GRACE;
     }
 
-    /// Returns whether `root` is too new for its silence to mean that it is dead.
-    pub(crate) fn is_new_root(&self, now: Time, root: NodeId) -> bool {
-        is_recent(self.new_root, now, root, NEW_ROOT_GRACE)
+    /// Returns whether the known root is too new to be replaced, even by a claim against its rival.
+    pub(crate) fn has_new_root(&self, now: Time) -> bool {
+        now < self.grace_until
     }
 
     pub(crate) fn record_override(&mut self, now: Time, root: NodeId) {
