@@ -3,11 +3,18 @@
 use std::{fs, time::Duration};
 
 use anyhow::Context;
+use rustix::{
+    io::Errno,
+    process::{Pid, setpriority_process},
+};
 
 use crate::Bed;
 
 /// Clock ticks per second in `/proc`: 100 on all of Linux's common platforms.
 const TICKS_PER_S: u64 = 100;
+
+/// The niceness that gives a thread about a thirtieth of the usual weight.
+const YIELDING: i32 = 15;
 
 /// Since the start of the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +62,19 @@ impl Bed {
             bytes: received + sent,
             sent,
         })
+    }
+
+    /// Makes the node of `host` yield the processor to the other nodes.
+    pub(crate) fn lower_priority(&self, host: &str) -> anyhow::Result<()> {
+        for thread in fs::read_dir(format!("/proc/{}/task", self.process_id(host)?))? {
+            let id = thread?.file_name().to_string_lossy().parse()?;
+            match setpriority_process(Pid::from_raw(id), YIELDING) {
+                // The thread has just ended, or its priority is lower already.
+                Ok(()) | Err(Errno::SRCH | Errno::ACCESS) => {}
+                Err(error) => return Err(error).context("cannot lower a node's priority"),
+            }
+        }
+        Ok(())
     }
 }
 

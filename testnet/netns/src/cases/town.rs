@@ -67,6 +67,11 @@ pub(super) async fn large(bed: &mut Bed, limit: Duration) -> anyhow::Result<Dura
     let feed = feed::complete(bed, &town, "feed", "a1", JOIN_MAX);
     results.check("feed", feed).await;
 
+    // A server has a machine of its own, and would get only a sixtieth of these cores at a peak.
+    for host in &town.members {
+        bed.lower_priority(host)?;
+    }
+
     let teams = town.teams(APPS);
     let shares = Share::for_teams(&teams);
     results.require("specs of groups", groups::deploy(bed, &teams).await);
@@ -78,6 +83,7 @@ pub(super) async fn large(bed: &mut Bed, limit: Duration) -> anyhow::Result<Dura
     );
 
     // Their start saturates two cores, on which no deadline holds. So the stream begins afterwards.
+    sleep(cost::WARM_UP).await;
     let others = async {
         tokio::join!(
             results.check("groups during the stream", groups.next_round()),

@@ -14,7 +14,7 @@ use super::{
 use crate::{Bed, Start, cases::released::unpack, usage::Usage};
 
 /// A node that has just joined still looks for relays, near nodes and better parents.
-const WARM_UP: Duration = Duration::from_secs(30);
+pub(super) const WARM_UP: Duration = Duration::from_secs(30);
 
 const IDLE_MEASURED: Duration = Duration::from_secs(60);
 const CPU_MEASURED: Duration = Duration::from_secs(30);
