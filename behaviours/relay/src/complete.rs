@@ -160,8 +160,6 @@ pub(crate) struct Complete {
     cursors: Vec<Cursor>,
     upstreams: Vec<Upstream>,
     last_digest: LastDigest,
-    /// When the last digest was written.
-    last_digest_at: Time,
     /// Earliest start that any parent has promised while the flow has no position. A later parent
     /// must honour it.
     promised: Option<u64>,
@@ -185,7 +183,6 @@ impl Complete {
             cursors: Vec::new(),
             upstreams: Vec::new(),
             last_digest: LastDigest::default(),
-            last_digest_at: Time::ZERO,
             promised: None,
             ends: SourceEnds::default(),
             gap: GapState::default(),
@@ -531,11 +528,7 @@ impl Complete {
     pub(crate) fn sweep(&mut self, ctx: &mut Ctx<'_>, before: Time) -> bool {
         self.evict_stable(ctx);
         self.ring.compact(before);
-        if self
-            .links
-            .iter()
-            .any(|link| self.needs_stable(ctx.now, link))
-        {
+        if self.links.iter().any(|link| self.needs_stable(ctx, link)) {
             ctx.arm_tick();
         }
 

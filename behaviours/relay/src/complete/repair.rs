@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
-use opus_core::{NodeId, Time};
+use opus_core::NodeId;
 
 use super::{
     Complete, LastDigest, Role, Upstream,
@@ -26,11 +26,10 @@ use crate::{
 /// Maximum ticks between digests to an unresponsive parent: 6 s.
 const BACKOFF_TICKS_MAX: u32 = 30;
 
-/// Number and size of the stable frames that a child need not know to be stable.
-const STABLE_LAG_MAX: u64 = 16;
-const SMALL_FRAME_BYTES: usize = 512;
-/// Time without a further frame after which it learns that all the same.
-const PAUSE: Duration = Duration::from_secs(10);
+/// Maximum size of a lone frame, beside which control frames would be a large overhead.
+const LONE_BYTES_MAX: usize = 512;
+/// Maximum time for which a child does not learn that a lone frame is stable.
+const STABLE_DELAY_MAX: Duration = Duration::from_secs(10);
 
 impl Complete {
     /// Handles a digest from the downstream neighbour `from`.
@@ -215,7 +214,6 @@ impl Complete {
         };
         let digest = self.digest(ctx, peer);
         self.last_digest = self.state();
-        self.last_digest_at = ctx.now;
         let up = &mut self.upstreams[index];
         up.digest_queued = false;
         up.is_limited = digest.credit.is_some();
@@ -329,9 +327,8 @@ impl Complete {
             || progress.saturating_mul(self.ring.bytes() as u64)
                 >= (config.window_bytes / 8 * self.ring.frames().max(1)) as u64;
         // A lone frame is acknowledged before the parent's tick asks for that with a top.
-        let is_lone = acked > 0
-            && self.acked() == position.checked_sub(1)
-            && ctx.now.since(self.last_digest_at) > 2 * config.digest_interval;
+        let is_lone =
+            acked > 0 && self.acked() == position.checked_sub(1) && self.is_lone(ctx, position - 1);
         if (is_due && progress > 0) || is_lone {
             self.queue_digests(ctx);
         } else if acked >= small.max(1) {
@@ -393,7 +390,7 @@ impl Complete {
             changed |= self.lose_patience(ctx, index);
             let link = &self.links[index];
             let behind = link.is_behind(&self.ring);
-            let needs_top = link.is_unconfirmed() || behind || self.needs_stable(ctx.now, link);
+            let needs_top = link.is_unconfirmed() || behind || self.needs_stable(ctx, link);
             if needs_top && has_start {
                 busy |= ctx.peers.get(peer).up || (behind && !link.is_left_behind());
                 self.queue_top(ctx, index);
@@ -409,24 +406,28 @@ impl Complete {
         self.tick_up(ctx) || busy
     }
 
-    /// Whether a child must learn the stable position. It uses that to evict frames, so a few small
-    /// ones can wait while more follow, and while this node keeps them too.
-    pub(super) fn needs_stable(&self, now: Time, link: &Downstream) -> bool {
+    /// Whether frame `seq` is small, and a pause separates it from the previous one.
+    fn is_lone(&self, ctx: &Ctx<'_>, seq: u64) -> bool {
+        let pair = self.ring.get(seq.saturating_sub(1)).zip(self.ring.get(seq));
+        pair.is_some_and(|(previous, entry)| {
+            entry.frame.len() <= LONE_BYTES_MAX
+                && entry.arrived.since(previous.arrived) > 2 * ctx.config.complete.digest_interval
+        })
+    }
+
+    /// Whether a child must learn the stable position. It uses that to evict frames, so a few lone
+    /// ones can wait. The sweep, which runs while the policy keeps frames, ends that wait.
+    pub(super) fn needs_stable(&self, ctx: &Ctx<'_>, link: &Downstream) -> bool {
         let seen = link.top.stable_seen;
-        let is_small_and_kept = |seq| {
-            self.ring
-                .get(seq)
-                .is_some_and(|entry| entry.frame.len() <= SMALL_FRAME_BYTES)
+        let can_wait = |seq| {
+            ctx.policy.keep_for.is_some()
+                && self.is_lone(ctx, seq)
+                && self
+                    .ring
+                    .get(seq)
+                    .is_some_and(|entry| ctx.now.since(entry.arrived) < STABLE_DELAY_MAX)
         };
-        let has_paused = || {
-            self.ring
-                .get(self.stable)
-                .is_none_or(|entry| now.since(entry.arrived) >= PAUSE)
-        };
-        seen < self.stable
-            && (has_paused()
-                || self.stable - seen > STABLE_LAG_MAX
-                || !(seen + 1..=self.stable).all(is_small_and_kept))
+        seen < self.stable && !(seen + 1..=self.stable).all(can_wait)
     }
 
     /// Skips a gap that has outlasted the policy's patience, if no single neighbour can tell that

@@ -94,7 +94,7 @@ async fn find_listed(
                 .map(|at| at.ip)
                 .collect();
 
-            // For its list, the kernel walks its whole table of connections, which takes milliseconds.
+            // For its list, the kernel walks all connections, which takes milliseconds.
             let mut ips = own.clone();
             ips.retain(|&ip| !is_udp && confirms_listener((ip, port.port).into()));
             *is_settled |= !ips.is_empty();

@@ -156,6 +156,7 @@ fn senders_keep_a_new_root_at_home_while_their_circuits_are_slow() {
     let mut net = homes(6);
     let mut group = spec("a", 1);
     group.kind = AppKind::MultiSender;
+    group.sla.reliability = 0.99;
     deploy(&mut net, 0, &group);
     net.run_for(Duration::from_secs(1));
     let overlay = net.machine(node(0)).overlay_of(&app()).unwrap();
