@@ -67,7 +67,8 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             overlays_max: 64,
-            peers_max: 1_024,
+            // Every connection takes an entry, and a server of many homes has thousands.
+            peers_max: 16_384,
             sinks_max: 256,
             forward_each: false,
             complete: CompleteConfig::default(),

@@ -10,6 +10,9 @@ use opus_core::NodeId;
 use super::{PeerIndex, RelayPeer, line_link::LineLink};
 use crate::{config::Config, hasher::IdHasher};
 
+/// The part of the table by which the shares of plans are counted.
+const PLANNED_TABLE_MAX: usize = 1_024;
+
 /// Table of at most `peers_max` neighbours. Overflow: new neighbours are rejected.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
@@ -65,7 +68,8 @@ impl Peers {
         let planned = planned
             .filter(|peer| peer.planned_by == Some(source))
             .count();
-        if self.index.len() >= config.peers_max / 2 || planned >= config.peers_max / 8 {
+        let size = config.peers_max.min(PLANNED_TABLE_MAX);
+        if self.index.len() >= size / 2 || planned >= size / 8 {
             return None;
         }
         let at = self.intern(id, config)?;
@@ -271,5 +275,14 @@ mod tests {
         let last = peers.find(NodeId::from_index(104)).unwrap();
         peers.release(last);
         assert_eq!(add_planned(&mut peers, 1, &config), 5);
+    }
+
+    #[test]
+    fn default_table_holds_all_connections_of_a_full_server() {
+        let (mut peers, config) = (Peers::default(), Config::default());
+
+        for node in (0..2_048).map(NodeId::from_index) {
+            assert!(peers.intern(node, &config).is_some());
+        }
     }
 }

@@ -41,6 +41,16 @@ pub(super) struct AgentChecks {
 }
 
 impl AgentChecks {
+    /// Returns the deadline of the agent's next list, which is set unless one is awaited already.
+    pub(super) fn expect_list(&mut self, now: Time, can_wait: bool) -> Time {
+        let timeout = if can_wait {
+            CIRCUIT_TIMEOUT
+        } else {
+            LIST_TIMEOUT
+        };
+        *self.list_due.get_or_insert(now + timeout)
+    }
+
     /// Ends the waits that are overdue. The result completes "the agent ...".
     pub(super) fn take_failure(&mut self, now: Time) -> Option<&'static str> {
         let mut failure = None;

@@ -7,7 +7,7 @@ use opus_core::{NodeId, OverlayId, Time};
 use opus_model::Position;
 
 use super::{
-    bypass::{CIRCUIT_TIMEOUT, LIST_TIMEOUT, LOOKUPS_MIN, WITNESS_CURSOR, WITNESS_TIMEOUT},
+    bypass::{CIRCUIT_TIMEOUT, LOOKUPS_MIN, WITNESS_CURSOR, WITNESS_TIMEOUT},
     replica::Replica,
     router::{Router, SETTLE_TIME},
     sample::Requester,
@@ -96,12 +96,7 @@ impl Router<'_> {
             route.agent.list_due = None;
         } else {
             let can_wait = route.has_cache() && self.ctx.needs_circuit(&root);
-            let timeout = if can_wait {
-                CIRCUIT_TIMEOUT
-            } else {
-                LIST_TIMEOUT
-            };
-            let due = *route.agent.list_due.get_or_insert(now + timeout);
+            let due = route.agent.expect_list(now, can_wait);
             self.ctx.timers.set_earliest(Timer::Bypass, due);
         }
         let before = std::mem::replace(&mut route.dialled, dialled);
