@@ -199,7 +199,12 @@ impl Starvation {
             self.excuses = 0;
         }
         let silence = now.since(self.arrivals.last_at);
-        let silence_min = self.arrivals.silence_min();
+        // Large frames arrive singly from a parent that is too slow for them.
+        let silence_min = if cx.tree.feed().is_bulk() {
+            SILENCE
+        } else {
+            self.arrivals.silence_min()
+        };
         let expects_frames = self.arrivals.steady_reports >= STEADY_REPORTS && silence <= ASKS_FOR;
         // Only a shaped tree keeps a connection to the grandparent.
         let interval = if cx.tree.is_shaped() || self.has_evidence(now) {
