@@ -147,8 +147,7 @@ impl Complete {
         let soon = ctx.now + ctx.config.complete.digest_interval;
         self.links.retain(|link| {
             let expired = link.held_until().is_some_and(|until| until < soon);
-            // The new parent of a child that moved serves it.
-            if expired && !link.moved && link.is_behind(&self.ring) && !link.is_left_behind() {
+            if expired && link.is_behind(&self.ring) && !link.is_left_behind() {
                 let child = link.id;
                 ctx.out.emit(Event::SlowBranch { overlay, child });
             }
