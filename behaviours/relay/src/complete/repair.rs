@@ -26,7 +26,7 @@ use crate::{
 /// Maximum ticks between digests to an unresponsive parent: 6 s.
 const BACKOFF_TICKS_MAX: u32 = 30;
 
-/// Maximum size of a lone frame, beside which control frames would be a large overhead.
+/// Maximum size of a lone frame. Control frames add a large overhead to frames this small.
 const LONE_BYTES_MAX: usize = 512;
 /// Maximum time for which a child does not learn that a lone frame is stable.
 const STABLE_DELAY_MAX: Duration = Duration::from_secs(10);
@@ -326,7 +326,7 @@ impl Complete {
             || acked >= acked_step
             || progress.saturating_mul(self.ring.bytes() as u64)
                 >= (config.window_bytes / 8 * self.ring.frames().max(1)) as u64;
-        // A lone frame is acknowledged before the parent's tick asks for that with a top.
+        // Acknowledging a lone frame at once saves the top of the parent's next tick.
         let is_lone =
             acked > 0 && self.acked() == position.checked_sub(1) && self.is_lone(ctx, position - 1);
         if (is_due && progress > 0) || is_lone {

@@ -236,7 +236,7 @@ fn have(ctx: &Ctx, overlay: OverlayId) -> Option<Message> {
 
 /// Sends a change that came `from` a peer, or from this node.
 fn push(ctx: &mut Ctx, from: Option<NodeId>, message: &Message) {
-    // Other homes hear of it from their own public nodes.
+    // Other homes receive the change from their own public nodes.
     let spares_homes = from.is_some() && ctx.me.is_behind_router() && ctx.helper().is_some();
     for peer in ctx.peers() {
         let is_spared = spares_homes && !ctx.is_helper(peer) && !ctx.policy.exempt.contains(&peer);

@@ -98,7 +98,6 @@ impl Site {
                 .set_earliest(Timer::Claim(overlay), now + watch::LAST_CHANCE);
         } else if !self.measurements.is_checking(root.id) && !self.ctx.needs_circuit(root) {
             // The probe uses no circuit, so it would take a live home for dead.
-
             self.measurements.check(&mut self.ctx, root.id);
         }
     }

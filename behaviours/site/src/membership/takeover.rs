@@ -19,7 +19,7 @@ const OVERRIDE_BACKOFF: Duration = Duration::from_secs(600);
 /// Time after an override in which the same root's return proves that it is alive. It covers one
 /// unanswered claim of each node, three times over.
 const CONTEST_TIME: Duration = Duration::from_secs(30);
-/// Time for which the senders of a group leave a newly announced root at home in office. All of
+/// Time for which the senders of a group do not replace a newly announced root at home. All of
 /// them need a circuit to it first, and each further takeover would add to the relay's queue.
 const NEW_ROOT_GRACE: Duration = Duration::from_secs(15);
 

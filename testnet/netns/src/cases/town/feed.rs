@@ -29,7 +29,7 @@ pub(super) const TIMED: &str = "kind = \"multicast\"\nversion = 1\n";
 pub(super) const SHORT_LINE_BYTES: usize = 16;
 const FEED_LINES: usize = 1_000;
 
-/// 32 kbit/s, as speech. Two cores must carry it to 60 processes, beside all other applications.
+/// 32 kbit/s, as speech. Two cores must carry it to 60 processes while other applications run.
 const STREAM_LINE_BYTES: usize = 800;
 const STREAM_INTERVAL: Duration = Duration::from_millis(200);
 /// A minute of the stream.
