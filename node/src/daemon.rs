@@ -16,6 +16,7 @@ mod greeting;
 mod listen;
 mod log;
 mod metrics;
+mod networks;
 mod parts;
 mod reach;
 mod socket;
@@ -64,6 +65,7 @@ pub(crate) async fn run(
     let config = settings.current();
     let dir = StateDir::open(&config.data_dir)?;
     let bound = socket::bind(&config)?;
+    admission::enter_network(&dir, &config, &started_by)?;
     let mut files = Files::open(&dir, &config)?;
     settings.record_socket(&dir);
     let identity = files.identity.clone();

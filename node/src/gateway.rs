@@ -14,11 +14,13 @@ mod visitor;
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-use futures::FutureExt;
+use futures::{FutureExt, future::BoxFuture};
 use opus_apps::AppRef;
+use opus_config::Gate;
+use opus_places::Claimant;
 use opus_runtime::{
     Subscription,
-    tunnel::{self, Target, Tunnels, Unreached},
+    tunnel::{self, ClientPermit, Target, Tunnels, Unreached},
 };
 use opus_site::Refusal;
 use opus_swarm::meter::{Transport, Zone};
@@ -39,7 +41,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Where the clients of a port go.
 #[derive(Clone)]
 pub(crate) enum Entrance {
-    Service(AppRef),
+    Service(Gate),
     Shared(VirtualHosts),
 }
 
@@ -88,14 +90,20 @@ fn listen(bound: Option<TcpListener>, address: SocketAddr, is_open: bool) -> Opt
     tunnel::listen(address).inspect_err(failed).ok()
 }
 
-/// Accepts clients. At a limit, one waits here and the others in the listener's backlog.
 async fn accept(listener: &TcpListener, entrance: &Entrance, tunnels: &Tunnels) {
     while let Ok((client, address)) = tunnels.accept(listener).await {
-        let permit = tunnels.admit().await;
+        let Some(turn) = line_up(tunnels, Claimant::visitor(address.ip())).await else {
+            continue;
+        };
+
         let (entrance, tunnels) = (entrance.clone(), tunnels.clone());
         opus_transport::task::spawn(async move {
+            let Ok(permit) = turn.await else { return };
             let served = match &entrance {
-                Entrance::Service(app) => serve(client, address, app, &tunnels).boxed(),
+                Entrance::Service(gate) => {
+                    let served = serve(client, address, &gate.app, &tunnels).boxed();
+                    until_removed(&tunnels, || Some(gate.clone()), served).boxed()
+                }
                 Entrance::Shared(hosts) => {
                     connection::serve(client, address, hosts.clone(), &tunnels).boxed()
                 }
@@ -104,7 +112,7 @@ async fn accept(listener: &TcpListener, entrance: &Entrance, tunnels: &Tunnels) 
             let is_remote = traffic.route_to(address.ip(), Transport::Tcp).zone != Zone::Loopback;
             let mut admission = traffic.admission();
             tokio::select! {
-                result = served => if let Err(error) = result {
+                result = permit.during(served) => if let Err(error) = result {
                     tracing::debug!(%error, "failed to serve a gateway client");
                 },
                 // `limits.month` is used up.
@@ -112,6 +120,49 @@ async fn accept(listener: &TcpListener, entrance: &Entrance, tunnels: &Tunnels) 
             }
             drop(permit);
         });
+    }
+}
+
+/// Returns a client's wait for its place, or `None` if too many from its address wait already.
+async fn line_up(
+    tunnels: &Tunnels,
+    claimant: Claimant,
+) -> Option<BoxFuture<'static, io::Result<ClientPermit>>> {
+    // Clients on this machine wait in the listener's backlog, which is longer than the queue.
+    let permit = if claimant.is_localhost() {
+        Some(tunnels.admit(claimant).await)
+    } else {
+        tunnels.try_admit(claimant)
+    };
+    if let Some(permit) = permit {
+        return Some(async { Ok(permit) }.boxed());
+    }
+
+    let queued = tunnels.clients().join_queue(claimant)?;
+    let tunnels = tunnels.clone();
+    Some(async move { queued.during(tunnels.admit(claimant).map(Ok)).await }.boxed())
+}
+
+/// Runs `served` until the operator removes the entry that the connection is `using`.
+async fn until_removed(
+    tunnels: &Tunnels,
+    using: impl Fn() -> Option<Gate>,
+    mut served: BoxFuture<'_, io::Result<()>>,
+) -> io::Result<()> {
+    let mut entries = tunnels.gateways().subscribe();
+    loop {
+        tokio::select! {
+            result = &mut served => return result,
+            Ok(()) = entries.changed() => {}
+        }
+
+        let entries = entries.borrow_and_update();
+        let mut gates = entries.iter().map(|entry| &entry.gate);
+        if using()
+            .is_some_and(|used| !gates.any(|gate| gate.url == used.url && gate.app == used.app))
+        {
+            return Err(io::Error::other("the entry was removed"));
+        }
     }
 }
 

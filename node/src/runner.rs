@@ -25,6 +25,7 @@ pub mod launch;
 mod lifecycle;
 mod ports;
 mod prepare;
+mod probe;
 mod process;
 mod rate_limit;
 mod replica;
@@ -50,7 +51,7 @@ use opus_core::{OverlayId, Time};
 use opus_ipc::serve::Barred;
 use opus_runtime::{Handle, Level, components::Components};
 use opus_swarm::Clock;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, OnceCell, watch};
 
 use self::process::Spawner;
 
@@ -72,6 +73,8 @@ struct RunnerState {
     root: PathBuf,
     barred: Barred,
     spawner: OnceLock<io::Result<Spawner>>,
+    /// The parts of the sandbox that this system lacks, once a process has entered it.
+    sandbox_gaps: OnceCell<Vec<String>>,
     /// Parent of the components' control groups, if this node may create them.
     groups: OnceLock<Option<PathBuf>>,
     components: Components,
@@ -96,6 +99,7 @@ impl Runner {
             root: root.join(COMPONENTS_DIR),
             barred: Barred::default(),
             spawner: OnceLock::new(),
+            sandbox_gaps: OnceCell::new(),
             groups: OnceLock::new(),
             unleased: watch::Sender::default(),
             compiler: Mutex::default(),
@@ -130,6 +134,15 @@ impl Runner {
         let start = || Spawner::start(self.0.barred.clone());
         let spawner = self.0.spawner.get_or_init(start).as_ref();
         spawner.map_err(|error| io::Error::other(format!("no component can start: {error}")))
+    }
+
+    /// Errors: no process can start in the sandbox.
+    async fn sandbox_gaps(&self) -> io::Result<&Vec<String>> {
+        self.spawner()?;
+        self.0
+            .sandbox_gaps
+            .get_or_try_init(probe::sandbox_gaps)
+            .await
     }
 
     fn clock(&self) -> Clock {

@@ -12,6 +12,10 @@ use crate::{
 /// Maximum number of copies that an owner can request.
 pub const COPIES_MAX: u8 = 16;
 
+/// Maximum of [`Content::interim`]. Overflow: the second oldest is dropped, because a holder that
+/// has missed all updates serves the oldest.
+const INTERIM_MAX: usize = 8;
+
 /// The files that willing nodes hold and serve for a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Content {
@@ -20,6 +24,10 @@ pub struct Content {
     /// The release to which a rollback returns.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<Release>,
+    /// Further releases that holders may serve because updates were interrupted, oldest first.
+    /// Released nodes ignore them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub interim: Vec<Release>,
     /// Number of other nodes that hold the content, even without demand.
     pub copies: u8,
     /// The node at which it was deployed. Only that node may read the replicas' logs.
@@ -65,7 +73,47 @@ pub enum ContentKind {
     Wasm,
 }
 
+/// How far the current release has come when the next one replaces it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rollout {
+    /// All holders serve it.
+    Complete,
+    /// Some holders serve it, or they cannot be asked.
+    Partial,
+    /// The holders still wait for it.
+    Pending,
+}
+
 impl Content {
+    /// Makes `release` the current one. Every release that a holder may serve stays listed.
+    pub fn advance(&mut self, release: Release, rollout: Rollout) {
+        let replaced = std::mem::replace(&mut self.current, release);
+        if replaced == release {
+            return;
+        }
+
+        // A rollback must return to a release that exists.
+        if rollout == Rollout::Pending && self.previous.is_some_and(|previous| previous != release)
+        {
+            self.interim.push(replaced);
+        } else {
+            self.interim.extend(self.previous.replace(replaced));
+        }
+
+        self.interim
+            .retain(|other| *other != release && rollout != Rollout::Complete);
+        while self.interim.len() > INTERIM_MAX {
+            self.interim.remove(1);
+        }
+    }
+
+    /// Returns the releases that may serve until the current one is complete, the preferred first.
+    pub fn fallbacks(&self) -> impl Iterator<Item = Release> {
+        self.previous
+            .into_iter()
+            .chain(self.interim.iter().rev().take(INTERIM_MAX).copied())
+    }
+
     /// Returns the permit of `node` among the hosts.
     pub fn permit_of(&self, node: NodeId) -> Option<&HostPermit> {
         self.hosts.iter().find(|it| it.node == node)
@@ -106,4 +154,49 @@ fn read_digest<'de, D: Deserializer<'de>>(deserializer: D) -> Result<[u8; 32], D
     let bytes = HEXLOWER.decode(String::deserialize(deserializer)?.as_bytes());
     let digest = bytes.ok().and_then(|bytes| bytes.try_into().ok());
     digest.ok_or_else(|| de::Error::custom("a digest has 64 digits of 0-9 and a-f"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn release(number: u8) -> Release {
+        Release {
+            kind: ContentKind::Site,
+            manifest: [number; 32],
+            files: 1,
+            bytes: 1,
+        }
+    }
+
+    fn fallbacks_after(rollouts: &[Rollout]) -> Vec<u8> {
+        let mut content = Content {
+            current: release(1),
+            previous: None,
+            interim: Vec::new(),
+            copies: 1,
+            node: PeerName(NodeId([1; 32])),
+            hosts: Vec::new(),
+        };
+        for (number, &rollout) in (2..).zip(rollouts) {
+            content.advance(release(number), rollout);
+        }
+        content
+            .fallbacks()
+            .map(|release| release.manifest[0])
+            .collect()
+    }
+
+    #[test]
+    fn last_complete_release_stays_listed_until_another_is_complete() {
+        use Rollout::{Complete, Partial, Pending};
+
+        assert_eq!(fallbacks_after(&[Complete, Pending, Pending]), [1, 3, 2]);
+        assert_eq!(fallbacks_after(&[Complete, Partial, Partial]), [3, 2, 1]);
+        assert_eq!(fallbacks_after(&[Complete, Pending, Complete]), [3]);
+        assert_eq!(
+            fallbacks_after(&[Partial; 20]),
+            [20, 19, 18, 17, 16, 15, 14, 13, 1]
+        );
+    }
 }

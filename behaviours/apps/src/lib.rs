@@ -31,7 +31,7 @@ pub use opus_model::availability::Consistency;
 pub use self::{
     access::{Access, Allowed, PermitRole, REVOKED_MAX},
     appref::{AppRef, AppRefError, overlay_of},
-    content::{COPIES_MAX, Content, ContentKind, HostPermit, Release},
+    content::{COPIES_MAX, Content, ContentKind, HostPermit, Release, Rollout},
     delivery::{Behind, Delivery},
     document::SPEC_BYTES_MAX,
     error::SpecError,
@@ -39,7 +39,7 @@ pub use self::{
     peer::PeerName,
     permit::{EXPIRY_TOLERANCE_S, Permit, PermitClaim, PermitError, Proof},
     signature::owner_of,
-    signed::{App, SignedApp, SignedError},
+    signed::{App, Precedence, SignedApp, SignedError},
     spec::{
         AppKind, Component, DEADLINE_MS_DEFAULT, KNOB_MILLI_DEFAULT, KNOB_MILLI_MULTI_SENDER,
         LATENCY_MS_DEFAULT, ROWS_MAX, Region, Sla, Spec,

@@ -40,6 +40,32 @@ pub struct App {
     pub signed: SignedApp,
 }
 
+/// The order of one application's specs. All nodes end with the highest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Precedence {
+    /// The spec's version.
+    pub version: u64,
+    /// Decides between specs that two machines have signed with the same version.
+    pub tiebreak: u64,
+}
+
+impl App {
+    /// Returns its place among the application's specs. In a tie, the spec that admits fewer nodes
+    /// wins, and otherwise the signature decides.
+    pub fn precedence(&self) -> Precedence {
+        let spec = &self.spec;
+        let mut bytes: [u8; 8] = *self.signed.sig.first_chunk().expect("it has 64 bytes");
+        bytes[0] = u8::from(spec.is_private()) << 1 | u8::from(spec.retired);
+        bytes[1] = spec.serial().try_into().unwrap_or(u8::MAX);
+        bytes[2] = spec.revoked.len().try_into().unwrap_or(u8::MAX);
+
+        Precedence {
+            version: spec.version,
+            tiebreak: u64::from_be_bytes(bytes),
+        }
+    }
+}
+
 /// The reason why a signed spec is invalid.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum SignedError {

@@ -72,6 +72,8 @@ pub(crate) const FLAG_PREDECESSOR: u16 = 256;
 pub(crate) const FLAG_STOPPED: u16 = 512;
 /// The sender of a top has no way to the source, which may keep more frames than the top offers.
 pub(crate) const FLAG_DETACHED: u16 = 1024;
+/// Earlier frames belong to the same stream of the source's program. Released nodes never set it.
+pub(crate) const FLAG_MIDSTREAM: u16 = 2048;
 
 /// Delivery flag: the sink lost frames before this one.
 pub(crate) const DELIVERY_GAP: u8 = 2;
@@ -273,6 +275,11 @@ pub(crate) fn data_of(head: &[u8; HEADER_BYTES]) -> (usize, Option<u64>) {
 pub(crate) fn delivery_flags(body: &[u8]) -> u8 {
     // Each of these flags is one bit lower in a delivery than in the header.
     body[18] >> 1 & (DELIVERY_LAST | DELIVERY_DUPLICATE | DELIVERY_MORE | DELIVERY_CONTINUED)
+}
+
+/// Whether `body`, which must hold a whole header, has [`FLAG_MIDSTREAM`].
+pub(crate) fn is_midstream(body: &[u8]) -> bool {
+    u16::from_le_bytes([body[18], body[19]]) & FLAG_MIDSTREAM != 0
 }
 
 /// Whether `body` is a kept frame that was sent on request.

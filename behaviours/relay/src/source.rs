@@ -6,7 +6,9 @@ use opus_core::Time;
 use crate::{
     config::Config,
     flow::FlowName,
-    header::{FLAG_CONTINUED, FLAG_DUPLICATE, FLAG_LAST, FLAG_MORE, FrameKind, Header},
+    header::{
+        FLAG_CONTINUED, FLAG_DUPLICATE, FLAG_LAST, FLAG_MIDSTREAM, FLAG_MORE, FrameKind, Header,
+    },
     predecessor::Statement,
 };
 
@@ -59,6 +61,8 @@ pub(crate) struct LocalSource {
     pub(crate) statement: Option<Statement>,
     /// For each flow, whether its next frame continues a message.
     pub(crate) continues: [bool; Config::FLOWS as usize],
+    /// For each flow, whether its next frame continues a stream.
+    pub(crate) is_midstream: [bool; Config::FLOWS as usize],
 }
 
 /// The validated arguments of `send`.
@@ -67,6 +71,8 @@ pub(crate) struct Batch<'a> {
     pub(crate) options: SendOptions,
     /// Whether the first frame continues a message.
     pub(crate) continues: bool,
+    /// Whether the first frame continues a stream.
+    pub(crate) is_midstream: bool,
 }
 
 impl Batch<'_> {
@@ -78,6 +84,7 @@ impl Batch<'_> {
             | flag(is_final && self.options.more, FLAG_MORE)
             | flag(self.options.duplicate, FLAG_DUPLICATE)
             | flag(index == 0 && self.continues, FLAG_CONTINUED)
+            | flag(index > 0 || self.is_midstream, FLAG_MIDSTREAM)
     }
 }
 

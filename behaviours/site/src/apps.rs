@@ -5,10 +5,14 @@ mod directory;
 mod eviction;
 mod local;
 mod names;
+mod refresh;
 pub(crate) mod sync;
 
-pub use self::local::{DirectoryCommand, LocalDirectory};
 pub(crate) use self::{
     attachments::{Attachment, Attachments},
     directory::{Directory, KnownApp},
+};
+pub use self::{
+    local::{DirectoryCommand, LocalDirectory},
+    refresh::RefreshProgress,
 };

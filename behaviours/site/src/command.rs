@@ -148,6 +148,8 @@ pub struct AttachOptions {
     pub since: Duration,
     /// For sinks: the number of kept frames to start with.
     pub last: u32,
+    /// For sinks: see [`opus_relay::SinkStart::whole`].
+    pub whole: bool,
     /// The name in member lists: at most [`NAME_BYTES_MAX`] bytes, without control characters.
     pub name: Option<String>,
     /// For senders: wait until the application has no source, instead of being refused as busy.

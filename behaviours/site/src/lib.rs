@@ -81,7 +81,7 @@ mod view;
 mod wire;
 
 pub use crate::{
-    apps::{DirectoryCommand, LocalDirectory},
+    apps::{DirectoryCommand, LocalDirectory, RefreshProgress},
     command::{AttachOptions, CellEvent, Command, Ending, Event, Refusal},
     config::{CellConfig, Config},
     machine::Site,

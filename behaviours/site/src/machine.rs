@@ -96,7 +96,7 @@ impl Site {
                 }
             }
             Command::Directory(command) => {
-                if let Some(change) = sync::on_command(&mut self.ctx, command) {
+                if let Some(change) = sync::on_command(&mut self.ctx, now, command) {
                     self.on_spec_change(now, change);
                 }
             }
@@ -137,7 +137,7 @@ impl Site {
     fn on_message(&mut self, now: Time, from: NodeId, message: Message) {
         let ctx = &mut self.ctx;
         match message {
-            Message::Digest { entries, more } => sync::on_digest(ctx, from, &entries, more),
+            Message::Digest { entries, more } => sync::on_digest(ctx, now, from, &entries, more),
             Message::Pull { items, after } => sync::on_pull(ctx, from, &items, after),
             Message::Have { signed, root } => {
                 if let Some(change) = sync::on_spec(ctx, from, signed.as_ref(), root.as_ref()) {

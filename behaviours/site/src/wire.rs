@@ -322,6 +322,9 @@ pub struct DigestEntry {
     pub version: u64,
     /// Rank of its root announcement, if there is one.
     pub root: Option<Rank>,
+    /// See [`opus_apps::Precedence`]. Released nodes omit it, and keep the spec that came first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tie: Option<u64>,
 }
 
 /// Announces the root of an overlay. The announcement with the higher [`Rank`] wins.

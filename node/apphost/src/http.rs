@@ -3,24 +3,27 @@
 //! [`compile`] runs ahead of time, in a process of its own. [`serve`] maps the result into memory,
 //! so a replica starts without compiling and its instances share the component's initial memory.
 
-use std::{fs, io, path::Path, sync::Arc, time::Duration};
+use std::{fs, io, path::Path, time::Duration};
 
 use opus_content::PieceDir;
 use opus_fetch::Digest;
 use opus_web::WebReplica;
-use tokio::sync::Semaphore;
 use wasmtime::{
-    Config, Engine, PoolingAllocationConfig,
+    Config, Engine, ModuleVersionStrategy, PoolingAllocationConfig,
     component::{Component, Linker},
     error::Context as _,
 };
 use wasmtime_wasi_http::p2::bindings::ProxyPre;
 
 pub use self::instance::InstanceState;
-use self::{instance::LoadedComponent, memory::MemoryPools, outgoing::Services};
+use self::{
+    instance::LoadedComponent, instances::Instances, memory::MemoryPools, outgoing::Services,
+};
 use crate::guest::{TABLE_MAX, start_ticker};
 
+mod checksum;
 mod instance;
+mod instances;
 mod memory;
 mod outgoing;
 mod output;
@@ -50,7 +53,8 @@ pub fn compile(dir: &PieceDir, manifest: &Digest, output: &Path) -> wasmtime::Re
     }
     let component = Component::new(&engine, wasm).context("cannot compile the component")?;
     link(&component)?;
-    fs::write(output, component.serialize()?).context("cannot store the compiled component")
+    fs::write(output, checksum::append(component.serialize()?))
+        .context("cannot store the compiled component")
 }
 
 /// Serves the compiled component until `stop` resolves.
@@ -59,7 +63,7 @@ pub async fn serve(replica: WebReplica, stop: impl Future) -> wasmtime::Result<(
     start_ticker(&engine, TIME_SLICE);
     let dir = replica.dir.clone();
     let services = Services::new(replica.client.clone(), &replica.app);
-    let instances = Arc::new(Semaphore::new(INSTANCES_MAX as usize));
+    let instances = Instances::new(INSTANCES_MAX);
     let memory = MemoryPools::default();
     let load = |manifest| -> wasmtime::Result<_> {
         let component = map_compiled(&engine, &dir.compiled(&manifest))?;
@@ -72,7 +76,7 @@ pub async fn serve(replica: WebReplica, stop: impl Future) -> wasmtime::Result<(
             proxy: link(&component)?,
             env: manifest.index.env,
             weight: for_memories.max(for_tables).max(1),
-            instances: Arc::clone(&instances),
+            instances: instances.clone(),
             memory: memory.clone(),
             services: services.clone(),
         })
@@ -100,11 +104,24 @@ fn engine() -> wasmtime::Result<Engine> {
     // Copy-on-write images come from the compiled file, so the sandbox permits them. Without one,
     // a request to Python takes four times as long and copies the interpreter's whole heap.
     config.memory_guaranteed_dense_image_size(memory::SIZE_MAX as u64);
-    Engine::new(&config)
+    // wasmtime compares only its major version, but a patch release may correct the compiler.
+    let version = format!("wasmtime {}", wasmtime_environ::VERSION);
+    config.module_version(ModuleVersionStrategy::Custom(version))?;
+
+    Engine::new(&config).or_else(|_| {
+        // Code without bounds checks needs 258 GiB of addresses, which not every system grants.
+        config
+            .memory_reservation(memory::SIZE_MAX as u64)
+            .memory_guard_size(64 << 10)
+            .memory_may_move(false);
+        Engine::new(&config)
+    })
 }
 
 #[expect(unsafe_code, reason = "wasmtime cannot verify machine code")]
 fn map_compiled(engine: &Engine, path: &Path) -> wasmtime::Result<Component> {
+    checksum::verify(fs::File::open(path)?)?;
+
     // SAFETY: the file is the output of `compile` on this machine, never a peer's. The node puts it
     // in place by renaming, and replicas cannot write to it.
     unsafe { Component::deserialize_file(engine, path) }

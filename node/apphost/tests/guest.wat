@@ -1,6 +1,8 @@
 ;; A wasi:http component for tests. The letter after the first slash selects what it does:
 ;; /loop, /allocate without end, /trap, /none (returns without a response), /sleep for ever,
 ;; /cut (traps within the body), /big (takes 40 MiB and 2,000 resources first).
+;; /download and /export send without end. /export and /memory take 8 MiB first.
+;; /first writes 500 kB before it hands over the response.
 ;; Otherwise it answers "hello".
 (component
   (import "wasi:io/error@0.2.0" (instance $errors (export "error" (type (sub resource)))))
@@ -15,6 +17,9 @@
     (export "output-stream" (type $stream (sub resource)))
     (type $failure' (variant (case "last-operation-failed" (own $error)) (case "closed")))
     (export "stream-error" (type $failure (eq $failure')))
+    (export "[method]output-stream.write" (func
+      (param "self" (borrow $stream)) (param "contents" (list u8))
+      (result (result (error $failure)))))
     (export "[method]output-stream.blocking-write-and-flush" (func
       (param "self" (borrow $stream)) (param "contents" (list u8))
       (result (result (error $failure)))))))
@@ -82,6 +87,7 @@
   (core func $stdout (canon lower (func $stdout "get-stdout")))
   (core func $write
     (canon lower (func $streams "[method]output-stream.blocking-write-and-flush") (memory $m)))
+  (core func $put (canon lower (func $streams "[method]output-stream.write") (memory $m)))
   (core func $fields (canon lower (func $http "[constructor]fields")))
   (core func $response (canon lower (func $http "[constructor]outgoing-response")))
   (core func $path (canon lower (func $http "[method]incoming-request.path-with-query")
@@ -96,6 +102,7 @@
     (import "" "timer" (func $timer (param i64) (result i32)))
     (import "" "stdout" (func $stdout (result i32)))
     (import "" "write" (func $write (param i32 i32 i32 i32)))
+    (import "" "put" (func $put (param i32 i32 i32 i32)))
     (import "" "fields" (func $fields (result i32)))
     (import "" "response" (func $response (param i32) (result i32)))
     (import "" "path" (func $path (param i32 i32)))
@@ -105,6 +112,7 @@
     (func $is (param i32) (result i32) (i32.eq (local.get 0) (i32.load8_u (i32.const 1025))))
     (func $greet (param i32) (call $write (local.get 0) (i32.const 64) (i32.const 5) (i32.const 0)))
     (func (export "handle") (param $request i32) (param $out i32) (local $response i32)
+      (local $sink i32)
       (call $path (local.get $request) (i32.const 0))
       (call $greet (call $stdout))
       (if (call $is (i32.const 108 (;l;))) (then (loop (br 0))))
@@ -116,12 +124,21 @@
         (drop (memory.grow (i32.const 640)))
         (loop (br_if 0 (i32.lt_u (call $fields) (i32.const 2000))))
         (call $block (call $timer (i64.const 100_000_000)))))
+      (if (i32.or (call $is (i32.const 101 (;e;))) (call $is (i32.const 109 (;m;))))
+        (then (drop (memory.grow (i32.const 128)))))
       (local.set $response (call $response (call $fields)))
       (call $body (local.get $response) (i32.const 0))
+      (call $stream (i32.load (i32.const 4)) (i32.const 0))
+      (local.set $sink (i32.load (i32.const 4)))
+      (if (call $is (i32.const 102 (;f;))) (then
+        (drop (memory.grow (i32.const 8)))
+        (call $put (local.get $sink) (i32.const 2048) (i32.const 500_000) (i32.const 0))))
       (call $set (local.get $out) (i32.const 0) (local.get $response)
         (i32.const 0) (i64.const 0) (i32.const 0) (i32.const 0) (i32.const 0) (i32.const 0))
-      (call $stream (i32.load (i32.const 4)) (i32.const 0))
-      (call $greet (i32.load (i32.const 4)))
+      (call $greet (local.get $sink))
+      (if (i32.or (call $is (i32.const 100 (;d;))) (call $is (i32.const 101 (;e;)))) (then (loop
+        (call $write (local.get $sink) (i32.const 2048) (i32.const 4096) (i32.const 0))
+        (br_if 0 (i32.eqz (i32.load8_u (i32.const 0)))))))
       (if (call $is (i32.const 99 (;c;))) (then
         (call $block (call $timer (i64.const 100_000_000)))
         unreachable))))
@@ -129,7 +146,7 @@
     (export "block" (func $block)) (export "timer" (func $timer)) (export "stdout" (func $stdout))
     (export "write" (func $write)) (export "fields" (func $fields)) (export "path" (func $path))
     (export "response" (func $response)) (export "body" (func $body))
-    (export "stream" (func $stream)) (export "set" (func $set))))))
+    (export "put" (func $put)) (export "stream" (func $stream)) (export "set" (func $set))))))
   (func $handle (param "request" (own $request)) (param "response-out" (own $out))
     (canon lift (core func $main "handle")))
   (instance $handler (export "handle" (func $handle)))

@@ -2,7 +2,14 @@
 
 #![cfg(test)]
 
-use std::{fs, net::TcpListener, os::fd::OwnedFd, path::Path, process::Stdio, time::Duration};
+use std::{
+    fs,
+    net::{SocketAddr, TcpListener},
+    os::fd::OwnedFd,
+    path::Path,
+    process::Stdio,
+    time::Duration,
+};
 
 use futures::future::join_all;
 use opus_content::{Package, PieceDir};
@@ -10,7 +17,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
-    process::Command,
+    process::{Child, Command},
     time::timeout,
 };
 
@@ -33,6 +40,44 @@ async fn compile(home: &Path, text: &str) -> Result<String, String> {
     }
 }
 
+async fn serve(home: &Path) -> (Child, SocketAddr) {
+    let digest = compile(home, GUEST).await;
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+
+    let mut command = Command::new(PROGRAM);
+    command.args(["--http", ".", &digest.unwrap()]).env_clear();
+    command
+        .stdin(OwnedFd::from(listener))
+        .stderr(Stdio::piped());
+    (
+        command
+            .current_dir(home)
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap(),
+        address,
+    )
+}
+
+/// Sends a request as a gateway does for `visitor`.
+async fn request(address: SocketAddr, visitor: &str, path: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    let request = format!("GET /{path} HTTP/1.0\r\nHost: a\r\nX-Forwarded-For: {visitor}\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.unwrap();
+    stream
+}
+
+async fn reply_to(address: SocketAddr, path: &str) -> String {
+    let mut reply = String::new();
+    request(address, "192.0.2.1", path)
+        .await
+        .read_to_string(&mut reply)
+        .await
+        .unwrap();
+    reply
+}
+
 #[tokio::test]
 async fn compiler_names_what_a_component_lacks() {
     let home = tempfile::tempdir().unwrap();
@@ -52,19 +97,7 @@ async fn compiler_names_what_a_component_lacks() {
 #[tokio::test]
 async fn failing_guests_leave_other_requests_unharmed() {
     let home = tempfile::tempdir().unwrap();
-    let digest = compile(home.path(), GUEST).await;
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    let mut command = Command::new(PROGRAM);
-    command.args(["--http", ".", &digest.unwrap()]).env_clear();
-    command
-        .stdin(OwnedFd::from(listener))
-        .stderr(Stdio::piped());
-    let child = command
-        .current_dir(&home)
-        .kill_on_drop(true)
-        .spawn()
-        .unwrap();
+    let (child, address) = serve(home.path()).await;
     let expect = async |path: &str, ending: &str| {
         let mut stream = TcpStream::connect(address).await.unwrap();
         let request = format!("GET /{path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
@@ -91,4 +124,62 @@ async fn failing_guests_leave_other_requests_unharmed() {
         );
     }
     assert!(log.find("/cut failed") < log.find("/loop failed"), "{log}");
+}
+
+#[tokio::test]
+async fn guest_may_write_its_body_before_the_response() {
+    let home = tempfile::tempdir().unwrap();
+    let (_child, address) = serve(home.path()).await;
+    let reply = reply_to(address, "first").await;
+    assert_eq!(reply.split_once("\r\n\r\n").unwrap().1.len(), 500_005);
+}
+
+#[tokio::test]
+async fn stalled_downloads_leave_room_for_another_visitor() {
+    for (count, path) in [(1, "export"), (12, "export"), (40, "download")] {
+        let home = tempfile::tempdir().unwrap();
+        let (_child, address) = serve(home.path()).await;
+        let mut stalled = join_all((0..count).map(|_| request(address, "192.0.2.9", path))).await;
+        stalled[0].read_u8().await.unwrap();
+
+        let reply = reply_to(address, "memory").await;
+        assert!(
+            reply.ends_with("hello"),
+            "beside {count} of {path}: {reply}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn machine_code_names_its_compiler_and_is_replaced_if_damaged() {
+    let home = tempfile::tempdir().unwrap();
+    let digest = compile(home.path(), GUEST).await.unwrap().parse().unwrap();
+    let dir = PieceDir::new(home.path());
+    let path = dir.compiled(&dir.manifest(&digest).unwrap());
+    let mut code = fs::read(&path).unwrap();
+    assert!(String::from_utf8_lossy(&code).contains(wasmtime_environ::VERSION));
+    assert_eq!(
+        compile(home.path(), GUEST).await,
+        Err(String::new()),
+        "intact code stays"
+    );
+
+    code[5_000] ^= 1;
+    fs::write(&path, code).unwrap();
+    compile(home.path(), GUEST).await.unwrap();
+}
+
+#[tokio::test]
+async fn compiles_within_a_small_address_space() {
+    let home = tempfile::tempdir().unwrap();
+    let digest = compile(home.path(), GUEST).await.unwrap();
+
+    let script = format!("ulimit -v {} && exec \"$0\" --compile . {digest}", 16 << 20);
+    let output = Command::new("sh")
+        .args(["-c", &script, PROGRAM])
+        .current_dir(&home)
+        .output()
+        .await
+        .unwrap();
+    assert!(home.path().join("compiled").exists(), "{output:?}");
 }

@@ -1,6 +1,7 @@
 //! One application's pieces on disk, each in a file that its digest names.
 //!
-//! Pieces are not synced. Each read verifies its piece, and the node fetches a damaged one again.
+//! Pieces are synced once their release is whole. Each read verifies its piece, and the node
+//! fetches a damaged one again.
 
 use std::{
     collections::BTreeSet,
@@ -14,6 +15,7 @@ use opus_fetch::{
     Digest,
     manifest::{Index, ListedFile, Manifest, PIECE_BYTES, Piece},
 };
+use opus_keys::sys;
 
 use crate::package::Package;
 
@@ -21,6 +23,10 @@ use crate::package::Package;
 const BLOCK_BYTES: u64 = 4 << 10;
 /// Room for a piece's name in its directory.
 const ENTRY_BYTES: u64 = 128;
+/// Inodes that pieces leave to the node's other files.
+const INODES_SPARED: u64 = 128;
+/// Pieces that are synced one by one. For more, one sync of the file system is faster.
+const SYNCED_SINGLY_MAX: usize = 256;
 
 /// The pieces of a release, as far as the stored ones name them.
 #[derive(Debug)]
@@ -155,10 +161,41 @@ impl PieceDir {
     /// Stores a piece. A failed write leaves no file.
     pub fn write(&self, bytes: &[u8]) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
+        self.check_inodes(1)?;
         let fresh = self.0.join("new");
         fs::write(&fresh, bytes)
             .and_then(|()| fs::rename(&fresh, self.path_of(&Digest::of(bytes))))
             .inspect_err(|_| drop(fs::remove_file(&fresh)))
+    }
+
+    /// Errors: the disk has too few inodes for this many further pieces.
+    pub fn check_inodes(&self, pieces: usize) -> io::Result<()> {
+        if sys::free_inodes(&self.0).is_some_and(|free| free < pieces as u64 + INODES_SPARED) {
+            return Err(io::Error::new(
+                io::ErrorKind::StorageFull,
+                "too few inodes are free (df -i)",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns once a whole release would survive a power cut.
+    pub fn sync(&self, release: Digest) -> io::Result<()> {
+        let pieces = self.inventory(release)?.pieces;
+        if pieces.len() > SYNCED_SINGLY_MAX {
+            match sys::sync_file_system(&self.0) {
+                Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
+                synced => return synced,
+            }
+        }
+
+        // This directory and its parent may be new too.
+        let dirs = self.0.ancestors().take(3).map(Path::to_owned);
+        let mut paths = pieces
+            .iter()
+            .map(|(piece, _)| self.path_of(&piece.digest))
+            .chain(dirs);
+        paths.try_for_each(|path| fs::File::open(path)?.sync_all())
     }
 
     /// Stores a whole package without a node, and returns the digest of its manifest.

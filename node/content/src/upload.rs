@@ -1,6 +1,6 @@
 //! The steps of a deployment before the owner signs its spec.
 
-use opus_apps::{Component, Content, PeerName, Release, Spec};
+use opus_apps::{Component, Content, PeerName, Release, Rollout, Spec};
 use opus_fetch::manifest::PIECE_BYTES;
 use opus_ipc::{
     client::{CallError, Client},
@@ -45,20 +45,24 @@ pub async fn upload(client: &Client, app: &str, package: &Package) -> Result<(),
     Ok(client.put_content(&batch).await?)
 }
 
-/// Makes `release`, deployed at `node`, the current one of a service.
-pub fn set_release(spec: &mut Spec, release: Release, node: PeerName) -> &mut Content {
+/// Makes `release`, deployed at `node`, the current one of a service. `rollout` is the state of the
+/// release that it replaces.
+pub fn set_release(
+    spec: &mut Spec,
+    release: Release,
+    node: PeerName,
+    rollout: Rollout,
+) -> &mut Content {
     spec.components = vec![Component::Native(release.manifest)];
     let content = spec.content.get_or_insert(Box::new(Content {
         current: release,
         previous: None,
+        interim: Vec::new(),
         copies: COPIES_DEFAULT,
         node,
         hosts: Vec::new(),
     }));
-    if content.current != release {
-        content.previous = Some(content.current);
-    }
-    content.current = release;
+    content.advance(release, rollout);
     content.node = node;
     content
 }

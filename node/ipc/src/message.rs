@@ -20,6 +20,7 @@ pub mod names;
 pub mod network;
 pub mod node;
 pub mod overlay;
+pub mod refresh;
 pub mod relay;
 pub mod replicas;
 pub mod route;

@@ -52,6 +52,32 @@ pub fn free_bytes(path: &Path) -> Option<u64> {
     (disk.f_blocks > 0).then(|| blocks.saturating_mul(disk.f_frsize))
 }
 
+/// Files that the file system of `path` can still create, if it has a fixed number of inodes.
+pub fn free_inodes(path: &Path) -> Option<u64> {
+    let disk = rustix::fs::statvfs(path).ok()?;
+    (disk.f_files > 0).then_some(disk.f_favail)
+}
+
+/// A value that differs between a file and its copies: from its inode, and the inode's last change.
+pub fn file_identity(metadata: &Metadata) -> u64 {
+    let changed_ns = metadata
+        .ctime()
+        .wrapping_mul(1_000_000_000)
+        .wrapping_add(metadata.ctime_nsec());
+    metadata.ino().rotate_left(32) ^ changed_ns.cast_unsigned()
+}
+
+/// Writes all changes on the file system of `path` to its disk.
+///
+/// Errors: `Unsupported` except on Linux.
+pub fn sync_file_system(path: &Path) -> io::Result<()> {
+    let dir = std::fs::File::open(path)?;
+    #[cfg(target_os = "linux")]
+    return Ok(rustix::fs::syncfs(dir)?);
+    #[cfg(not(target_os = "linux"))]
+    return dir.sync_all().and(Err(io::ErrorKind::Unsupported.into()));
+}
+
 /// Whether this process has all rights.
 pub fn is_root() -> bool {
     geteuid().is_root()

@@ -24,9 +24,12 @@ use crate::{
     components::Components,
     hosting::StoreJob,
     runtime::{Handle, content::HostedApp},
+    specs::Specs,
 };
 
+mod durable;
 mod local_copy;
+mod upload;
 
 /// Maximum number of queued jobs. Overflow: peers are refused, and local callers wait.
 const JOBS_MAX: usize = 4_096;
@@ -48,7 +51,12 @@ struct ContentStore {
 }
 
 /// Starts the store. It ends with the event loop.
-pub(crate) fn start(handle: Handle, state: StateDir, components: Option<Components>) {
+pub(crate) fn start(
+    handle: Handle,
+    state: StateDir,
+    components: Option<Components>,
+    specs: Option<Specs>,
+) {
     let (sender, jobs) = mpsc::channel(JOBS_MAX);
     handle.hosting().set_jobs(sender);
     // Replicas have another working directory.
@@ -61,10 +69,14 @@ pub(crate) fn start(handle: Handle, state: StateDir, components: Option<Componen
         components,
         copies: BTreeMap::new(),
     };
-    opus_transport::task::spawn(async move { run(store, jobs).await.unwrap_or_default() });
+    opus_transport::task::spawn(async move { run(store, jobs, specs).await.unwrap_or_default() });
 }
 
-async fn run(store: ContentStore, mut queue: mpsc::Receiver<StoreJob>) -> Option<()> {
+async fn run(
+    store: ContentStore,
+    mut queue: mpsc::Receiver<StoreJob>,
+    specs: Option<Specs>,
+) -> Option<()> {
     let handle = store.handle.clone();
     let mut store = spawn_blocking(|| store.with_stored_copies()).await.ok()?;
     let mut next_poll = Instant::now();
@@ -105,6 +117,15 @@ async fn run(store: ContentStore, mut queue: mpsc::Receiver<StoreJob>) -> Option
         });
         let (returned, commands) = work.await.ok()?;
         store = returned;
+        // A copy is of no use after a power cut unless its spec is on disk too.
+        if let Some(specs) = &specs
+            && commands
+                .iter()
+                .any(|command| matches!(command, Command::Inventory(..)))
+        {
+            specs.flush(&handle).await;
+        }
+
         let applied = handle.ask(|core| {
             for command in commands {
                 core.content().command(command);

@@ -7,6 +7,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -16,6 +17,10 @@ use opus_core::{OverlayId, Time};
 use opus_fetch::{Digest, spread};
 use opus_ipc::message::ContentReport;
 use tokio::sync::{mpsc, oneshot, watch};
+
+/// The wait for a piece from another holder: 20 s.
+const OBTAIN_POLLS: u32 = 400;
+const OBTAIN_INTERVAL: Duration = Duration::from_millis(50);
 
 /// An application that this node must attach as a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,6 +99,22 @@ impl Hosting {
             }
             run.failure = result.err().map(|cause| (manifest, cause));
         }
+    }
+
+    /// Verifies a piece, and fetches it if it is missing or damaged. Returns whether it is on disk.
+    pub async fn obtain(&self, app: OverlayId, piece: Digest) -> bool {
+        let Some(jobs) = self.jobs() else {
+            return false;
+        };
+        for _ in 0..OBTAIN_POLLS {
+            let (reply, is_stored) = oneshot::channel();
+            drop(jobs.send(StoreJob::Want(app, piece, reply)).await);
+            match is_stored.await {
+                Ok(false) => tokio::time::sleep(OBTAIN_INTERVAL).await,
+                result => return result.is_ok(),
+            }
+        }
+        false
     }
 
     /// The last release that was prepared successfully.

@@ -40,6 +40,8 @@ struct StoreState {
     permits: Mutex<Vec<(Option<u32>, Permit)>>,
     /// Locked during a write. `None`: the file is unreadable or of a newer release, and stays.
     dir: Mutex<Option<StateDir>>,
+    /// Why the permits are not on disk.
+    failure: Mutex<Option<String>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -62,10 +64,11 @@ impl PermitStore {
                 payload.unwrap_or_default()
             }
             Ok(Loaded::Newer(_)) | Err(_) => {
-                tracing::warn!(
-                    "cannot read the file of permits; new ones last until the next start"
-                );
-                return Self::default();
+                let cause = "cannot read the file of permits; new ones last until the next start";
+                tracing::warn!("{cause}");
+                let store = Self::default();
+                *lock(&store.0.failure) = Some(cause.to_owned());
+                return store;
             }
         };
         let stored: Vec<StoredPermit> = serde_json::from_slice(&payload).unwrap_or_default();
@@ -74,7 +77,13 @@ impl PermitStore {
         Self(Arc::new(StoreState {
             permits: Mutex::new(permits.collect()),
             dir: Mutex::new(Some(dir.clone())),
+            failure: Mutex::default(),
         }))
+    }
+
+    /// Why a restart would lose permits, if it would.
+    pub(crate) fn failure(&self) -> Option<String> {
+        lock(&self.0.failure).clone()
     }
 
     /// The permits of a user, for all applications.
@@ -95,9 +104,9 @@ impl PermitStore {
     }
 
     /// Stores a verified permit, unless the user has one that lasts as long. Returns once it is on
-    /// disk; a failed write is logged.
+    /// disk; `status` reports a failed write.
     pub async fn keep(&self, uid: Option<u32>, permit: Permit) {
-        if insert(&mut lock(&self.0.permits), uid, permit) {
+        if insert(&mut lock(&self.0.permits), uid, permit) || self.failure().is_some() {
             let store = self.clone();
             drop(tokio::task::spawn_blocking(move || store.save()).await);
         }
@@ -112,9 +121,8 @@ impl PermitStore {
         };
         let stored: Vec<StoredPermit> = lock(&self.0.permits).iter().map(stored).collect();
         let payload = serde_json::to_vec(&stored).expect("numbers and text are valid JSON");
-        if let Err(error) = dir.save(&KIND, &payload) {
-            tracing::warn!(%error, "failed to save the permits");
-        }
+        let error = dir.save(&KIND, &payload).err();
+        *lock(&self.0.failure) = error.map(|error| format!("new permits are not stored: {error}"));
     }
 }
 

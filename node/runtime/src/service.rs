@@ -15,7 +15,7 @@ use opus_ipc::{
     message::{
         CONTENT_FEATURE, Code, Empty, FORWARD_FEATURE, Fault, PRIVATE_FEATURE, Role,
         SHARES_FEATURE, Status, attach::GAPS_FEATURE, network::NETWORK_FEATURE,
-        relay::RELAY_FEATURE, survey::SURVEY_FEATURE,
+        refresh::REFRESH_FEATURE, relay::RELAY_FEATURE, survey::SURVEY_FEATURE,
     },
     method::ADDED_FEATURES,
     serve::{Conn, Extended, Notice, Request, Service},
@@ -51,9 +51,9 @@ mod doctor;
 mod faults;
 mod flow_ends;
 mod frames;
-mod gateways;
 mod keys;
 mod leases;
+mod lists;
 mod logs;
 mod market;
 mod members;
@@ -67,6 +67,7 @@ mod overview;
 mod ping;
 mod plan;
 mod prices;
+mod refresh;
 mod request_counts;
 pub(crate) mod routes;
 mod shares;
@@ -97,7 +98,12 @@ impl NodeService {
             opus_transport::task::spawn(prices::follow(handle.clone(), settings.watch()));
         }
         if let Some(state) = process.state.clone() {
-            crate::content_store::start(handle.clone(), state, process.components.clone());
+            crate::content_store::start(
+                handle.clone(),
+                state,
+                process.components.clone(),
+                process.specs.clone(),
+            );
         }
         Self(Arc::new(ServiceState {
             ctx: Arc::new(ServiceCtx {
@@ -216,6 +222,7 @@ impl Service for NodeService {
                     CONTENT_FEATURE,
                     SURVEY_FEATURE,
                     RELAY_FEATURE,
+                    REFRESH_FEATURE,
                 ],
             ]
             .concat()
@@ -245,6 +252,8 @@ impl Service for NodeService {
 #[rustfmt::skip]
 async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
     let ServiceState { ctx, attachments: atts, disk, stop, .. } = state;
+    names::pin_on_use(ctx, request.app()).await;
+
     match request {
         Request::NodeStatus(_, reply) => reply.end(status::status(ctx, disk, conn.peer.role).await),
         Request::NodePeers(_, reply) => reply.end(node::peers(ctx).await),
@@ -263,7 +272,7 @@ async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
         Request::NodeConfig(_, reply) => reply.end(config::show(ctx, conn.peer.role).await),
         Request::NodeConfigCheck(_, reply) => reply.end(config::check(ctx).await),
         Request::NodeReload(_, reply) => reply.end(config::reload(ctx).await),
-        Request::NodeLimitSet(params, reply) => reply.end(gateways::set(ctx, params).await),
+        Request::NodeLimitSet(params, reply) => reply.end(lists::set(ctx, params).await),
         Request::AppDeploy(params, reply) => {
             reply.end(apps::deploy(ctx, params.signed, params.dry_run == Some(true)).await);
         }
@@ -314,6 +323,10 @@ async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
 )]
 async fn dispatch_extended(state: &ServiceState, conn: &Arc<Conn>, request: Extended) {
     let (ctx, atts) = (&state.ctx, &state.attachments);
+    if !matches!(request, Extended::NameSet(..)) {
+        names::pin_on_use(ctx, request.app()).await;
+    }
+
     match request {
         Extended::AppAttach(params, reply) => attach::attach(ctx, atts, conn, params, reply).await,
         Extended::MembershipWatch(params, sink) => {
@@ -354,6 +367,7 @@ async fn dispatch_extended(state: &ServiceState, conn: &Arc<Conn>, request: Exte
         Extended::OverlayTree(params, reply) => {
             reply.end(trees::tree(ctx, conn.peer.role, &params.app).await);
         }
+        Extended::AppRefresh(params, reply) => reply.end(refresh::refresh(ctx, &params.app).await),
         Extended::NodeRelay(_, reply) => reply.end(status::relay(ctx).await),
         Extended::NodePing(params, reply) => {
             reply.end(ping::ping(ctx, conn.peer.role, params).await);

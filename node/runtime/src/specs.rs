@@ -130,6 +130,12 @@ impl Specs {
         drop(timeout(FLUSH_LIMIT, self.store(handle)).await);
     }
 
+    /// Stores the pinned names now. Waits at most 2 s, and returns any failure.
+    pub async fn flush_names(&self, handle: &Handle) -> Option<StorageProblem> {
+        drop(timeout(FLUSH_LIMIT, self.store_names(handle)).await);
+        lock(&self.0.names_problem).clone()
+    }
+
     /// Public keys of the owners whose specs were deployed through this node's socket.
     pub fn local_owners(&self) -> BTreeSet<[u8; 32]> {
         lock(&self.0.local_owners).clone()
@@ -219,6 +225,6 @@ fn known(core: &mut Core) -> Vec<SpecSummary> {
 fn signed(core: &Core, needed: &BTreeSet<OverlayId>) -> Signed {
     let apps = core.site().apps().map(|row| row.app);
     apps.filter(|app| needed.contains(&app.overlay))
-        .map(|app| (app.overlay, (app.spec.version, app.signed.encode())))
+        .map(|app| (app.overlay, (app.precedence(), app.signed.encode())))
         .collect()
 }

@@ -29,6 +29,7 @@ mod end;
 pub(crate) mod fuzz;
 mod hosts;
 mod legacy;
+mod mdns;
 mod muxer;
 mod packets;
 mod probe;
@@ -52,6 +53,7 @@ use std::{
 
 use opus_core::{NodeId, OverlayId};
 use opus_ipc::tunnel::Tunnel;
+use opus_places::Claimant;
 pub use opus_site::routes::{Target, Unreached};
 use opus_site::{Refusal, routes::Replica};
 pub use opus_tunnel::Via;
@@ -75,7 +77,7 @@ pub use self::{
     reply_socket::{Asker, ReplySocket},
     serve::serve,
     socket::{accept, listen, prepare},
-    stream::EndStream,
+    stream::{ClientObserver, EndStream},
     verify::verify,
 };
 pub use crate::sys::listeners::{Listeners, check_unix_listener};
@@ -109,7 +111,7 @@ struct TunnelState {
 }
 
 /// The state of a gateway entry.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct GateState {
     pub gate: opus_config::Gate,
     /// Whether it has its port, its host name and its files.
@@ -139,10 +141,7 @@ pub struct Reached {
 
 impl Reached {
     pub fn into_stream(self) -> EndStream {
-        EndStream {
-            end: self.end,
-            on_traffic: Box::new(drop),
-        }
+        EndStream::of_replica(self.end)
     }
 }
 
@@ -171,8 +170,13 @@ impl Tunnels {
     }
 
     /// Waits until the limits admit another client.
-    pub async fn admit(&self) -> ClientPermit {
-        self.clients().admit(&self.handle).await
+    pub async fn admit(&self, claimant: Claimant) -> ClientPermit {
+        self.clients().admit(&self.handle, claimant).await
+    }
+
+    /// Admits a client if the limits allow that now.
+    pub fn try_admit(&self, claimant: Claimant) -> Option<ClientPermit> {
+        self.clients().try_admit(&self.handle, claimant)
     }
 
     /// Checks the encoded `permits` of a client, before [`Self::connect`]. With any, it waits for

@@ -31,7 +31,7 @@ use super::{
     hosted, limit, market,
     output::{Output, table, warn},
     permit, show, tune,
-    versions::{current_spec, deployed, sign_next, unreadable},
+    versions::{current_spec, deployed, sign_next, try_to_catch_up, unreadable},
 };
 
 /// Runs a subcommand of `app`.
@@ -215,9 +215,10 @@ async fn deploy(global: &Global, args: &SignedArgs, output: &mut Output) -> Resu
         dry_run: args.dry_run.then_some(true),
     };
     let client = connect(global).await?;
-    warn_of_opening(&client, &params.signed).await;
+    compare_with_current(&client, &params.signed).await;
     components::upload_program(&client, args, &params.signed).await?;
-    deployed(&client.call(&params).await?, args.dry_run, output)
+    let reply = client.call(&params).await?;
+    deployed(&client, &params.signed, &reply, args.dry_run, output).await
 }
 
 async fn update(global: &Global, args: &SignedArgs, output: &mut Output) -> Result<Exit, Failure> {
@@ -226,19 +227,23 @@ async fn update(global: &Global, args: &SignedArgs, output: &mut Output) -> Resu
         dry_run: args.dry_run.then_some(true),
     };
     let client = connect(global).await?;
-    warn_of_opening(&client, &params.signed).await;
+    compare_with_current(&client, &params.signed).await;
     components::upload_program(&client, args, &params.signed).await?;
-    deployed(&client.call(&params).await?, args.dry_run, output)
+    let reply = client.call(&params).await?;
+    deployed(&client, &params.signed, &reply, args.dry_run, output).await
 }
 
-/// Warns if a spec undoes `share --private` or `app revoke`, which change no spec file.
-async fn warn_of_opening(client: &Client, signed: &[u8]) {
+/// Has the node fetch the current spec, so that it refuses an old version. Warns if `signed` undoes
+/// `share --private` or `app revoke`, which change no spec file.
+async fn compare_with_current(client: &Client, signed: &[u8]) {
     let network = client.welcome().network;
     let new = SignedApp::decode(signed)
         .ok()
         .and_then(|it| it.verify(&network).ok());
-    if let Some(new) = new
-        && let Some(old) = spec_of(client, &new.app.to_string()).await
+    let Some(new) = new else { return };
+    try_to_catch_up(client, &new.app.to_string()).await;
+
+    if let Some(old) = spec_of(client, &new.app.to_string()).await
         && old.version < new.spec.version
     {
         if old.is_private() && !new.spec.is_private() {
@@ -272,7 +277,7 @@ async fn retire(
     };
     let mut retired = client.call(&params).await?;
     retired.quote.why = Some("this version retires the application".to_owned());
-    deployed(&retired, dry_run, output)
+    deployed(&client, &params.signed, &retired, dry_run, output).await
 }
 
 async fn list(global: &Global, output: &mut Output) -> Result<Exit, Failure> {

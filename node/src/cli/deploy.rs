@@ -1,10 +1,12 @@
 //! `deploy`: makes a folder or a component the next release of a hosted service.
 
+mod earlier;
+
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use opus_apps::{
     Access, Allowed, AppKind, COPIES_MAX, Content, ContentKind, HostPermit, PeerName, PermitClaim,
-    PermitRole, Release, Spec,
+    PermitRole, Release, Rollout, Spec,
 };
 use opus_content::{Package, UploadError, set_release, upload};
 use opus_core::NodeId;
@@ -16,6 +18,7 @@ use opus_runtime::page::words::Unit;
 use serde_json::json;
 use tokio::time::Instant;
 
+use self::earlier::EarlierState;
 use super::{
     args::Global,
     connect::{connect, spec_of},
@@ -23,6 +26,7 @@ use super::{
     output::{Output, note, warn},
     owner::{OwnedApp, Owner},
     share::lookup::require_feature,
+    versions::catch_up,
 };
 
 /// The command gives up after this time without progress. Compiling shows none.
@@ -74,6 +78,7 @@ struct Deployment<'a> {
     client: Client,
     owner: Owner,
     release: Release,
+    before: EarlierState,
     /// Whether it makes the service private without `--host`. An update never adds a host unasked.
     picks_hosts: bool,
 }
@@ -93,11 +98,16 @@ pub(super) async fn deploy(
     let name = owner.app(&args.name)?;
     let mut spec = Spec::new(&name.name, AppKind::Service, 1)
         .map_err(|error| Failure::usage(format!("--{error}")))?;
-    let private = spec_of(&client, &name.to_string())
-        .await
-        .filter(Spec::is_private);
+
+    catch_up(&client, &name.to_string()).await?;
+    let known = spec_of(&client, &name.to_string()).await;
+    let private = known.clone().filter(Spec::is_private);
     if !args.host.is_empty() && !args.private && private.is_none() {
         return Err(Failure::usage("--host needs --private"));
+    }
+    let before = EarlierState::read(&client, &name.to_string(), known).await?;
+    if package.is_none() {
+        before.check_rollback(client.welcome().id)?;
     }
     let release = prepare(&client, &owner, &name.to_string(), package).await?;
     let deployment = Deployment {
@@ -105,6 +115,7 @@ pub(super) async fn deploy(
         client,
         owner,
         release,
+        before,
         picks_hosts: args.private && args.host.is_empty() && private.is_none(),
     };
     let Deployment { client, owner, .. } = &deployment;
@@ -112,7 +123,13 @@ pub(super) async fn deploy(
     if let Some(known) = private {
         spec.access = known.access;
         let hosts = known.content.map(|it| it.hosts).unwrap_or_default();
-        set_release(&mut spec, release, PeerName(client.welcome().id)).hosts = hosts;
+        set_release(
+            &mut spec,
+            release,
+            PeerName(client.welcome().id),
+            Rollout::Complete,
+        )
+        .hosts = hosts;
     }
     deployment.describe(&mut spec);
     let mut app = owner.deploy_unless_deployed(client, spec).await?;
@@ -199,7 +216,13 @@ impl DeployArgs {
 impl Deployment<'_> {
     /// Writes the release and the options into a spec.
     fn describe(&self, spec: &mut Spec) {
-        let content = set_release(spec, self.release, PeerName(self.client.welcome().id));
+        let rollout = self.before.rollout(spec);
+        let content = set_release(
+            spec,
+            self.release,
+            PeerName(self.client.welcome().id),
+            rollout,
+        );
         content.copies = self.args.copies.unwrap_or(content.copies);
         let mut hosts: BTreeSet<_> = self.args.host.iter().map(|it| it.0).collect();
         if hosts.is_empty() && content.copies > 0 {
@@ -360,7 +383,14 @@ impl Deployment<'_> {
         if let Some(previous) = previous {
             self.owner
                 .amend(&self.client, app, |spec| {
-                    set_release(spec, previous, node).previous = None;
+                    // Another command may have deployed a good release meanwhile.
+                    if spec
+                        .content
+                        .as_ref()
+                        .is_some_and(|content| content.current == self.release)
+                    {
+                        set_release(spec, previous, node, Rollout::Pending).previous = None;
+                    }
                 })
                 .await?;
             note("the previous content stays in service");

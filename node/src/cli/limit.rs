@@ -1,14 +1,21 @@
 //! `limit`, `app ban` and `reload`: changing the settings of a running node.
 
-use std::io::{self, Write};
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
 
 use opus_apps::AppRef;
 use opus_config::{
     keys::{self, NONE},
     owner, units,
 };
-use opus_ipc::message::{
-    ConfigView, NodeConfig, NodeLimitSet, NodeReload, NodeStatus, Status, relay::RelayStatus,
+use opus_ipc::{
+    client::Client,
+    message::{
+        ConfigView, NodeConfig, NodeDoctor, NodeLimitSet, NodeReload, NodeStatus, Status,
+        refresh::REFRESH_FEATURE, relay::RelayStatus,
+    },
 };
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -22,6 +29,10 @@ use super::{
 
 /// Disk space for a large component and its compiled code.
 const HOSTING_DISK_BYTES: u64 = 200_000_000;
+
+/// The wait for the node to try its sandbox: 5 s.
+const PROBE_POLLS: u32 = 100;
+const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Options of `limit`.
 #[derive(Clone, Debug, clap::Args)]
@@ -100,6 +111,9 @@ pub(super) async fn limit(
     }
     let rows = rows(&config, &status);
     warn_of_hosting(&config);
+    if args.hosting.is_some() && config.text(keys::HOSTING.name) != Some(NONE) {
+        warn_of_system(&client).await?;
+    }
     warn_of_full_relay(client.relay().await.unwrap_or_default());
     let mut document: Map<String, Value> = rows
         .iter()
@@ -141,13 +155,21 @@ pub(super) async fn ban(
         Some(_) => named.to_string(),
         None => view_of(&client, app).await?.app,
     };
-    let mut banned = list(&client.call(&NodeConfig {}).await?, key);
-    banned.retain(|other| *other != app);
-    banned.extend(is_banned.then(|| app.clone()));
-    let mut params = NodeLimitSet::default();
-    params
-        .values
-        .insert(key.to_owned(), json!(banned).to_string());
+    let (key, value) = if client.has_feature(REFRESH_FEATURE) {
+        (
+            if is_banned { "ban.add" } else { "ban.remove" },
+            app.clone(),
+        )
+    } else {
+        // A released node takes only the whole list.
+        let mut banned = list(&client.call(&NodeConfig {}).await?, key);
+        banned.retain(|other| *other != app);
+        banned.extend(is_banned.then(|| app.clone()));
+        (key, json!(banned).to_string())
+    };
+    let params = NodeLimitSet {
+        values: [(key.to_owned(), value)].into(),
+    };
     if !client.call(&params).await?.overridden.is_empty() {
         let cause = "OPUS_HOSTING_BANNED overrides this command; restart the node without it";
         return Err(Failure::failed(cause));
@@ -193,6 +215,27 @@ fn warn_of_full_relay(relay: RelayStatus) {
             relay.members_max, relay.members
         ));
     }
+}
+
+/// Names what this system lacks for hosting: parts of the sandbox, or memory in systemd's unit.
+async fn warn_of_system(client: &Client) -> Result<(), Failure> {
+    let mut checks = Vec::new();
+    for _ in 0..PROBE_POLLS {
+        checks = client.call(&NodeDoctor {}).await?;
+        if checks.iter().any(|check| check.name == "sandbox") {
+            break;
+        }
+        tokio::time::sleep(PROBE_INTERVAL).await;
+    }
+
+    checks.retain(|check| !check.ok && ["sandbox", "service"].contains(&&*check.name));
+    for (cause, fix) in checks
+        .into_iter()
+        .filter_map(|check| check.cause.zip(check.fix))
+    {
+        warn(&format!("{cause}; {fix}"));
+    }
+    Ok(())
 }
 
 /// Names the other settings that restrict hosting.

@@ -12,7 +12,7 @@ use opus_apps::{
 use opus_ipc::{
     Code,
     client::{CallError, Client},
-    message::{AppDeploy, AppUpdate, NodeStatus},
+    message::{AppDeploy, AppUpdate},
 };
 use opus_keys::{Key, default_owner_key};
 use tokio::time::{Instant, sleep};
@@ -21,13 +21,12 @@ use super::{
     connect::{spec_in, view_of},
     exit::{Exit, Failure},
     output::note,
-    versions::unreadable,
+    versions::{confirm, overruled, try_to_catch_up, unreadable},
 };
 
 /// Longest wait for the spec of an application that was deployed through another node.
 const SPEC_TIMEOUT: Duration = Duration::from_secs(5);
-/// Age below which a node may not have received the network's specs yet.
-const NODE_AGE_MIN: Duration = Duration::from_secs(1);
+
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The key of an owner of applications.
@@ -98,9 +97,11 @@ impl Owner {
         let app = self.app(&spec.name)?.to_string();
         spec.add_default_delivery();
         // A second version 1 would compete with the one that is still on its way here.
-        let status = client.call(&NodeStatus {}).await?;
-        let patience = NODE_AGE_MIN.saturating_sub(Duration::from_millis(status.uptime_ms));
-        let known = fetch(client, &app, patience).await?;
+        let mut known = fetch(client, &app, Duration::ZERO).await?;
+        if known.as_ref().is_none_or(|known| known.retired) {
+            try_to_catch_up(client, &app).await;
+            known = fetch(client, &app, Duration::ZERO).await?;
+        }
         if let Some(known) = known.as_ref().filter(|known| !known.retired) {
             return existing(app, known.clone(), spec.kind);
         }
@@ -134,7 +135,14 @@ impl Owner {
             let known = known.filter(|known| !known.retired).ok_or(error)?;
             return existing(app, known, spec.kind);
         }
-        Ok(OwnedApp { app, spec })
+
+        match confirm(client, &app, &spec).await {
+            None => Ok(OwnedApp { app, spec }),
+            Some(rival) if rival.retired || spec.content.is_some() => {
+                Err(overruled(&app, spec.version))
+            }
+            Some(rival) => existing(app, rival, spec.kind),
+        }
     }
 
     /// Deploys the next version with `change`, unless that changes nothing. Starts again whenever
@@ -145,6 +153,7 @@ impl Owner {
         app: &mut OwnedApp,
         change: impl Fn(&mut Spec),
     ) -> Result<(), Failure> {
+        let mut has_caught_up = false;
         loop {
             let mut next = app.spec.clone();
             change(&mut next);
@@ -152,6 +161,10 @@ impl Owner {
                 return Ok(());
             }
             next.version = next.version.saturating_add(1);
+            if !std::mem::replace(&mut has_caught_up, true) {
+                try_to_catch_up(client, &app.app).await;
+            }
+
             let signed = SignedApp::sign(&next, &client.welcome().network, self.key.secret());
             let signed = signed.map_err(|error| Failure::failed(error.to_string()))?;
             let update = AppUpdate {
@@ -159,12 +172,17 @@ impl Owner {
                 dry_run: None,
             };
             app.spec = match client.call(&update).await {
-                Ok(_) => next,
+                Ok(_) => match confirm(client, &app.app, &next).await {
+                    None => next,
+                    // Two releases cannot be merged, and the node drops the loser's upload.
+                    Some(_) if next.content != app.spec.content => {
+                        return Err(overruled(&app.app, next.version));
+                    }
+                    Some(rival) => rival,
+                },
                 Err(error) => {
                     let known = fetch(client, &app.app, Duration::ZERO).await?;
-                    known
-                        .filter(|it| it.version > app.spec.version)
-                        .ok_or(error)?
+                    known.filter(|known| *known != app.spec).ok_or(error)?
                 }
             };
         }

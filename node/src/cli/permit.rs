@@ -68,6 +68,7 @@ pub(super) async fn revoke(
     let owner = Owner::load(&args.key)?;
     let client = connect(global).await?;
     let nodes = find_targets(&client, &args.node, &[]).await?;
+    super::versions::catch_up(&client, &owner.app(&args.app)?.to_string()).await?;
     let mut found = owner.find(&client, &args.app).await?;
     if found.spec.access.is_none() {
         let message = format!("{} has no [access], so no node needs a permit", found.app);

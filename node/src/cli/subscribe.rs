@@ -75,6 +75,13 @@ pub(super) struct SubscribeArgs {
     session: SessionArgs,
 }
 
+impl SubscribeArgs {
+    /// Whether the output is one file, as opposed to the messages of a feed.
+    const fn needs_whole_stream(&self) -> bool {
+        !self.lines && !self.follow && self.last.is_none() && self.count.is_none()
+    }
+}
+
 /// Receives until the end of the stream or a signal, and prints a summary.
 pub(super) fn subscribe(
     global: &Global,
@@ -117,6 +124,7 @@ async fn attach(global: &Global, args: &SubscribeArgs) -> Result<(Client, Receiv
     let credentials = &args.credentials;
     let mut params = credentials.params(&client, &args.app, As::Sink).await?;
     params.last = args.last.filter(|&last| last > 0);
+    params.whole = args.needs_whole_stream();
     let receiver = Receiver::attach(client.clone(), params, args.flow).await?;
     Ok((client, receiver))
 }
@@ -159,7 +167,16 @@ async fn write_all(
     args: &SubscribeArgs,
 ) -> Result<(), CallError> {
     loop {
+        let is_first = receiver.counts().frames == 0 && receiver.counts().gaps == 0;
         let arrival = receiver.next().await?;
+        if is_first && receiver.counts().gaps > 0 && args.needs_whole_stream() {
+            let failure = Failure::failed("the stream had begun, so its start is missing");
+            print_error(
+                &failure
+                    .help("send it again, with publish --sinks N")
+                    .to_string(),
+            );
+        }
         for warning in &arrival.warnings {
             print_error(&warning.to_string());
         }

@@ -47,7 +47,8 @@ pub(super) async fn tune(
         signed: sign_next(&client, spec, &owner)?,
         dry_run: args.dry_run.then_some(true),
     };
-    deployed(&client.call(&params).await?, args.dry_run, output)
+    let reply = client.call(&params).await?;
+    deployed(&client, &params.signed, &reply, args.dry_run, output).await
 }
 
 /// The knob in thousandths, or `None` for `--auto`. Errors: it is out of range.

@@ -10,7 +10,10 @@ use opus_runtime::{
     service::network,
 };
 
-use super::error::{RunError, system};
+use super::{
+    error::{RunError, system},
+    networks::NetworkScope,
+};
 use crate::invite::read_ticket;
 
 /// The command that starts the node.
@@ -28,6 +31,7 @@ pub(crate) enum StartedBy {
 pub(super) struct Entrance {
     /// `None` in an open network.
     pub(super) gatekeeper: Option<Gatekeeper>,
+    scope: Option<NetworkScope>,
     ticket_file: Option<PathBuf>,
     /// Whether `join` still waits for the inviter's answer.
     is_asking: bool,
@@ -43,12 +47,12 @@ impl Entrance {
     ) -> Result<Self, RunError> {
         let mut entrance = Self {
             gatekeeper: None,
+            scope: NetworkScope::of(dir, config),
             ticket_file: config.net.ticket_file.clone(),
             is_asking: matches!(started_by, StartedBy::Join),
             refusal: None,
         };
         let Some(key) = config.net.network_key else {
-            leave_closed_networks(dir, &started_by)?;
             return Ok(entrance);
         };
         let ticket = match config.net.ticket_file.as_deref().map(read_ticket) {
@@ -105,6 +109,9 @@ impl Entrance {
             handle.event_log().record(level, "life", msg);
             if membership == Membership::Member {
                 self.is_asking = false;
+                if let Some(Err(error)) = self.scope.as_ref().map(NetworkScope::record) {
+                    tracing::warn!(%error, "failed to record the network");
+                }
                 // With the ticket, a copy of the settings would use up the code.
                 if gatekeeper.flush().await.is_ok()
                     && let Some(file) = &self.ticket_file
@@ -122,21 +129,44 @@ impl Entrance {
     }
 }
 
-/// Lets only `join` move a member into an open network. A lost setting must not offer the node's
-/// applications and kept shares to strangers.
-fn leave_closed_networks(dir: &StateDir, started_by: &StartedBy) -> Result<(), RunError> {
+/// Puts the state of the configured network in place, before any of it is read.
+///
+/// Only `join` moves a member into an open network. A lost setting must not admit strangers.
+pub(super) fn enter_network(
+    dir: &StateDir,
+    config: &Config,
+    started_by: &StartedBy,
+) -> Result<(), RunError> {
     let files = fs::read_dir(dir.path()).into_iter().flatten().flatten();
-    let names = files.filter_map(|it| it.file_name().into_string().ok());
-    for name in names.filter(|it| it.starts_with(FILE_PREFIX)) {
-        if !matches!(started_by, StartedBy::Join) {
-            return Err(RunError::NoNetworkKey(dir.path().join(FILE_PREFIX)));
-        }
+    let names = files.filter_map(|file| file.file_name().into_string().ok());
+    let left: Vec<_> = names
+        .filter(|name| name.starts_with(FILE_PREFIX) && config.net.network_key.is_none())
+        .collect();
+    if !left.is_empty() && !matches!(started_by, StartedBy::Join) {
+        return Err(RunError::NoNetworkKey(dir.path().join(FILE_PREFIX)));
+    }
+
+    let Some(scope) = NetworkScope::of(dir, config) else {
+        return Ok(());
+    };
+    if let Some(aside) = scope
+        .enter(started_by)
+        .map_err(system("change the network"))?
+    {
+        tracing::warn!(
+            "the applications, kept shares and content of the previous network are now in {}; \
+             they return when this node does",
+            aside.display()
+        );
+    }
+
+    for name in left {
         fs::rename(
             dir.path().join(&name),
             dir.path().join(format!("former-{name}")),
         )
         .map_err(system("leave the closed network"))?;
-        tracing::warn!("set aside {name}: this node now admits any node, also to its kept shares");
+        tracing::warn!("set aside {name}: this node now admits any node");
     }
     Ok(())
 }

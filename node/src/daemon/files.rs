@@ -53,6 +53,11 @@ impl Files {
             let msg = "the boot count is missing or corrupt, and continues from the clock";
             events.push((Level::Info, msg.to_owned()));
         }
+        if boots.is_copied {
+            let msg = "the data directory was copied or restored; if it is older than the last \
+                       run, check `members`, `shares`, `gateway`, `name` and `limit`";
+            events.push((Level::Warn, msg.to_owned()));
+        }
         let (anchors, defect) = Anchors::load(dir.clone());
         events.extend(defect.map(|defect| (Level::Warn, defect)));
         let (ledger, report) = Ledger::open(dir, identity.secret(), &config.network);

@@ -3,7 +3,6 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures::FutureExt;
-use opus_apps::AppRef;
 use opus_config::{Config, Gate, GateScheme, keys, preflight::check, settings::Settings};
 use opus_ipc::message::Check;
 use opus_runtime::{
@@ -25,7 +24,8 @@ use crate::{
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The remedy for a certificate that is missing or bad.
 const CERTIFICATE_FIX: &str = "for --cert and --cert-key, give PEM files that the node's user can \
-                               read; for ACME, check its options and the host's DNS record";
+                               read; for ACME, check its options and the host's DNS record; to try again at once, \
+    remove the entry and add it";
 
 /// Serves clients until dropped.
 #[derive(Debug)]
@@ -41,8 +41,8 @@ struct Gateways {
     hosts: watch::Sender<Vec<Arc<VirtualHost>>>,
 }
 
-/// A listen address, and its service unless the port is shared.
-type GatePort = (SocketAddr, Option<AppRef>);
+/// A listen address, and its entry unless the port is shared.
+type GatePort = (SocketAddr, Option<Gate>);
 
 /// Opens all entry points. The gateways then follow the configuration.
 ///
@@ -103,7 +103,7 @@ impl Gateways {
         }
     }
 
-    /// Opens and closes entries to match `config`, and reports them. Connected clients stay.
+    /// Opens and closes entries to match `config`, and reports them.
     /// Their services can be checked only once the event loop `is_running`.
     async fn set(&mut self, config: &Config, is_running: bool) {
         let gates = &config.frontends.gateway;
@@ -150,7 +150,10 @@ impl Gateways {
         let handle = self.tunnels.handle();
         handle.order(|core| core.replicas().set_gateways(addresses));
         self.hosts.send_replace(hosts);
-        self.tunnels.gateways().send_replace(states);
+        // Each change wakes all connections.
+        if states != before {
+            self.tunnels.gateways().send_replace(states);
+        }
     }
 
     /// Opens an entry or keeps it open. One with a host name is added to `hosts`, and returned.
@@ -179,7 +182,7 @@ impl Gateways {
             return Err(failed(gate, &cause, &fix));
         }
         hosts.push(
-            match self.hosts.borrow().iter().find(|it| it.gate == *gate) {
+            match self.hosts.borrow().iter().find(|it| *it.gate == *gate) {
                 Some(open) => Arc::clone(open),
                 None => VirtualHost::new(gate.clone(), self.tunnels.clone(), &config.data_dir)
                     .map_err(|cause| failed(gate, &cause, CERTIFICATE_FIX))?
@@ -195,9 +198,9 @@ impl Gateways {
         }
         let listener = tunnel::listen(port.0)?;
         let address = listener.local_addr()?;
-        let entrance = if let Some(app) = &port.1 {
-            tracing::info!("clients of {app} at {address}");
-            Entrance::Service(app.clone())
+        let entrance = if let Some(gate) = &port.1 {
+            tracing::info!("clients of {} at {address}", gate.app);
+            Entrance::Service(gate.clone())
         } else {
             Entrance::Shared(self.hosts.subscribe())
         };
@@ -218,7 +221,7 @@ impl Drop for Gateways {
 
 fn port_of(gate: &Gate) -> GatePort {
     let is_own = gate.url.scheme == GateScheme::Tcp;
-    (gate.url.listen, is_own.then(|| gate.app.clone()))
+    (gate.url.listen, is_own.then(|| gate.clone()))
 }
 
 async fn check_host(host: &VirtualHost) -> Check {

@@ -1,6 +1,12 @@
 //! One connection at a shared port: HTTP, HTTPS, or TLS that passes through.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::FutureExt;
 use hyper::{server::conn::http1, service::service_fn};
@@ -8,12 +14,12 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use opus_runtime::tunnel::{EndStream, Target, Tunnels};
 use opus_transport::{
     task::lock,
-    traffic::{Counted, Payload, SendReason, metered_socket},
+    traffic::{Counted, metered_socket},
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
-    time::{Instant, timeout},
+    time::{Instant, interval_at, timeout},
 };
 use tokio_rustls::{
     StartHandshake,
@@ -21,7 +27,7 @@ use tokio_rustls::{
 };
 
 use super::{
-    host::VirtualHosts,
+    host::{VirtualHost, VirtualHosts},
     upstream::{BUFFER_MAX, Pool},
     visitor::Visitor,
 };
@@ -30,6 +36,8 @@ use super::{
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the complete headers of the next request.
 const HEADERS_TIMEOUT: Duration = Duration::from_secs(20);
+/// Interval of the checks for silence. At a full node, that much of it ends an idle connection.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time without traffic after which a body is cut.
 const STALL_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -40,48 +48,54 @@ pub(super) async fn serve(
     hosts: VirtualHosts,
     tunnels: &Tunnels,
 ) -> io::Result<()> {
-    // HTTP and TLS mark their own ends, and a reset would discard the rest of a response.
-    socket2::SockRef::from(&socket).set_linger(None)?;
     let mut first = [0];
     timeout(HANDSHAKE_TIMEOUT, socket.peek(&mut first)).await??;
+
+    let port = socket.local_addr()?.port();
+    let traffic = tunnels.handle().traffic();
+    let (socket, is_remote) = metered_socket(socket, traffic)?;
     let visitor = Arc::new(Visitor {
         address,
-        port: socket.local_addr()?.port(),
+        port,
         is_tls: first == [opus_tls::HANDSHAKE],
         hosts,
         gateway: tunnels.handle().me(),
         pool: Pool::default(),
+        traffic: is_remote.then(|| traffic.clone()),
+        entry: None.into(),
         service: None.into(),
         active_at: Instant::now().into(),
+        is_unframed: false.into(),
         websocket: None.into(),
     });
-    let traffic = tunnels.handle().traffic().clone();
-    let (socket, is_remote) = metered_socket(socket, &traffic)?;
-    let socket = Counted::new(socket, &traffic, None);
-    let observed = Arc::clone(&visitor);
-    let on_traffic = move |sent: usize| {
-        *lock(&observed.active_at) = Instant::now();
-        if let Some(service) = lock(&observed.service).filter(|_| is_remote && sent > 0) {
-            let mut payload = Payload::own(service, SendReason::Gateway, None);
-            payload.bytes = sent as u64;
-            traffic.note(payload);
-        }
-    };
-    let stream = EndStream::of_client(socket, Box::new(on_traffic));
-    if visitor.is_tls {
-        serve_tls(stream, &visitor, tunnels).boxed().await
+
+    let stream = EndStream::of_client(
+        Counted::new(socket, traffic, None),
+        Arc::<Visitor>::clone(&visitor),
+    );
+    let served = if visitor.is_tls {
+        serve_tls(stream, &visitor, tunnels).boxed()
     } else {
-        serve_http(stream, &visitor, tunnels).await
-    }
+        serve_http(stream, &visitor, tunnels).boxed()
+    };
+    let entry = || lock(&visitor.entry).as_deref().cloned();
+    super::until_removed(tunnels, entry, served).await
 }
 
 async fn serve_tls(mut stream: EndStream, visitor: &Visitor, tunnels: &Tunnels) -> io::Result<()> {
     let (hello, received) = timeout(HANDSHAKE_TIMEOUT, read_hello(&mut stream)).await??;
     let named = visitor.host(hello.client_hello().server_name().unwrap_or_default());
     // An unknown name gets any certificate of the port, and then a 404.
-    let host = named.or_else(|| {
-        visitor.find(|it| it.certificate.is_some() && it.gate.url.listen.port() == visitor.port)
-    });
+    let has_certificate = |host: &VirtualHost| {
+        host.certificate.is_some() && host.gate.url.listen.port() == visitor.port
+    };
+    let host = named
+        // Clients state no name for a URL with an address.
+        .or_else(|| {
+            visitor
+                .find(|host| has_certificate(host) && host.gate.url.host.parse::<IpAddr>().is_ok())
+        })
+        .or_else(|| visitor.find(has_certificate));
     let host = host.ok_or(io::ErrorKind::NotFound)?;
     if let Some(certificate) = &host.certificate {
         let handshake = certificate.accept(StartHandshake::from_parts(hello, stream));
@@ -92,7 +106,7 @@ async fn serve_tls(mut stream: EndStream, visitor: &Visitor, tunnels: &Tunnels) 
         return serve_http(stream, visitor, tunnels).await;
     }
     let view = host.upstream.view().await?;
-    *lock(&visitor.service) = Some(view.service.overlay);
+    visitor.enter(&host, &view);
     let target = Target::first_of(view.service.overlay);
     let replica = tunnels.connect(&view.service, target, Some(visitor.address));
     let mut replica = replica.await.map_err(io::Error::other)?.into_stream();
@@ -128,13 +142,27 @@ async fn serve_http(
         .timer(TokioTimer::new())
         .header_read_timeout(HEADERS_TIMEOUT)
         .max_buf_size(BUFFER_MAX)
+        .half_close(true)
         .title_case_headers(true)
         .serve_connection(TokioIo::new(stream), service);
     let idle_timeout = tunnels.clients().idle_timeout().unwrap_or(STALL_TIMEOUT);
-    tokio::select! {
-        ended = connection.with_upgrades() => ended.map_err(io::Error::other)?,
-        () = visitor.is_silent_for(idle_timeout) => return Err(io::ErrorKind::TimedOut.into()),
+    let mut connection = pin!(connection.with_upgrades());
+    let mut checks = interval_at(Instant::now() + CHECK_INTERVAL, CHECK_INTERVAL);
+    loop {
+        tokio::select! {
+            ended = &mut connection => break ended.map_err(io::Error::other)?,
+            _ = checks.tick() => visitor.pool.expire(),
+        }
+
+        let silence = visitor.silence();
+        if silence >= idle_timeout {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        if silence >= CHECK_INTERVAL && tunnels.clients().is_crowded() {
+            connection.as_mut().graceful_shutdown();
+        }
     }
+
     let Some([near, far]) = lock(&visitor.websocket).take() else {
         return Ok(());
     };

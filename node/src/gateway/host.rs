@@ -22,7 +22,7 @@ pub(crate) type VirtualHosts = watch::Receiver<Vec<Arc<VirtualHost>>>;
 
 /// An `http`, `https` or `tls` entry.
 pub(crate) struct VirtualHost {
-    pub(crate) gate: Gate,
+    pub(crate) gate: Arc<Gate>,
     pub(crate) certificate: Option<Certificate>,
     pub(crate) upstream: Arc<Upstream>,
     pub(super) site: VerifiedSite,
@@ -39,7 +39,7 @@ impl VirtualHost {
             upstream: Arc::new(Upstream::new(gate.app.clone(), tunnels)),
             site: VerifiedSite::new(),
             unserved: Mutex::default(),
-            gate,
+            gate: Arc::new(gate),
         })
     }
 

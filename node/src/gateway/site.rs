@@ -130,10 +130,10 @@ impl VerifiedSite {
         };
         let current = Digest(content.current.manifest);
         let previous = content
-            .previous
-            .filter(|it| it.kind == ContentKind::Site && named == Some(Digest(it.manifest)));
+            .fallbacks()
+            .find(|it| it.kind == ContentKind::Site && named == Some(Digest(it.manifest)));
         let digest = previous.map_or(current, |it| Digest(it.manifest));
-        // After two quick updates, the spec no longer lists the release in service.
+        // A released `deploy` lists only one earlier release.
         if let Some(manifest) = self.loaded(current).or_else(|| self.loaded(named?)) {
             return Ok(Some(manifest));
         }

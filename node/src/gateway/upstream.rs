@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -15,6 +15,7 @@ use hyper::{Request, Response, body::Incoming, client::conn::http1, header::Head
 use hyper_util::rt::TokioIo;
 use opus_apps::{AppRef, Content};
 use opus_core::NodeId;
+use opus_places::{Claimant, HeldPlace, Places};
 use opus_runtime::{
     Subscription,
     tunnel::{Target, Tunnels, Via},
@@ -29,6 +30,11 @@ use tokio::{
 
 /// Maximum size of a message's headers, and of a connection's buffer, bytes.
 pub(super) const BUFFER_MAX: usize = 64 << 10;
+/// Maximum headers of a response. hyper's default of 100 is too few for some servers' cookies.
+const HEADERS_MAX: usize = 1_024;
+/// Requests of one address at a component, which has 512 connections. Further ones wait.
+const TURNS_MAX: usize = 256;
+const TURN_INTERVAL: Duration = Duration::from_millis(50);
 /// Time for which a visitor's own connection is reused. Gunicorn closes idle ones after 2 s.
 const OWN_LIFETIME: Duration = Duration::from_millis(1_500);
 /// The same for a hosted application.
@@ -42,6 +48,8 @@ pub(crate) struct Upstream {
     pub(super) tunnels: Tunnels,
     view: Mutex<Option<Arc<ServiceView>>>,
     pool: Pool,
+    /// The requests in progress at a component.
+    turns: Places,
     /// Nodes that get requests only if no other is listed, each with the end of that time.
     avoided: Mutex<BTreeMap<NodeId, Instant>>,
 }
@@ -84,6 +92,7 @@ impl Upstream {
             tunnels,
             view: Mutex::default(),
             pool: Pool::default(),
+            turns: Places::default(),
             avoided: Mutex::default(),
         }
     }
@@ -123,6 +132,15 @@ impl Upstream {
         })
     }
 
+    /// Waits until `visitor` has few enough requests in progress.
+    pub(super) async fn take_turn(&self, visitor: IpAddr) -> HeldPlace {
+        let claimant = Claimant::visitor(visitor);
+        while self.turns.count_of(claimant) >= TURNS_MAX {
+            sleep(TURN_INTERVAL).await;
+        }
+        self.turns.add(claimant)
+    }
+
     pub(super) fn avoid(&self, node: NodeId, time: Duration) {
         let mut avoided = lock(&self.avoided);
         let until = avoided.entry(node).or_insert_with(Instant::now);
@@ -160,7 +178,8 @@ impl<'a> Attempts<'a> {
     /// Sends `request` to the next replica. With `patience`, it gives up after that time or when
     /// the path is lost, provided that another replica is left.
     ///
-    /// Errors: `NotConnected` if no replica accepts; otherwise this replica has failed.
+    /// Errors: `NotConnected` if no replica accepts, and `InvalidData` for a malformed response.
+    /// Otherwise this replica has failed.
     pub(super) async fn send(
         &mut self,
         request: Request<Body>,
@@ -182,7 +201,14 @@ impl<'a> Attempts<'a> {
             patience.is_some_and(|it| started.elapsed() > it || *link.path.borrow() == Via::Waiting)
         };
         let sent = self.unless_late(link.sender.send_request(request), is_late);
-        let mut response = sent.await?.map_err(io::Error::other)?;
+        let mut response = sent.await?.map_err(|error| {
+            let kind = if error.is_parse() {
+                io::ErrorKind::InvalidData
+            } else {
+                io::ErrorKind::Other
+            };
+            io::Error::new(kind, error)
+        })?;
         let peer_id = link.peer_id.clone();
         response.headers_mut().insert(NODE_HEADER, peer_id);
         lock(&pool.0).push(link);
@@ -245,6 +271,7 @@ impl<'a> Attempts<'a> {
         }
         let (sender, connection) = http1::Builder::new()
             .max_buf_size(BUFFER_MAX)
+            .max_headers(HEADERS_MAX)
             .title_case_headers(true)
             .handshake(TokioIo::new(reached.into_stream()))
             .await

@@ -3,7 +3,10 @@
 use std::{
     io::{self, ErrorKind},
     net::SocketAddr,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -15,15 +18,19 @@ use hyper::{
     http::{request::Parts, uri::Authority},
     upgrade::OnUpgrade,
 };
-use opus_config::GateScheme;
+use opus_config::{Gate, GateScheme};
 use opus_core::{NodeId, OverlayId};
-use opus_transport::task::lock;
+use opus_runtime::tunnel::ClientObserver;
+use opus_transport::{
+    task::lock,
+    traffic::{Payload, SendReason, Traffic},
+};
 use opus_web::{Body, DrainedBody, NODE_HEADER, full, plain};
 use tokio::time::{Instant, sleep};
 
 use super::{
     host::{VirtualHost, VirtualHosts},
-    upstream::{Attempts, Pool, header_of},
+    upstream::{Attempts, Pool, ServiceView, header_of},
 };
 
 /// Time after the last byte of a request within which its response must begin.
@@ -45,15 +52,39 @@ pub(super) struct Visitor {
     pub(super) hosts: VirtualHosts,
     pub(super) gateway: NodeId,
     pub(super) pool: Pool,
+    /// The account of the bytes sent, unless the visitor is on this machine.
+    pub(super) traffic: Option<Traffic>,
+    /// The entry of the latest request.
+    pub(super) entry: Mutex<Option<Arc<Gate>>>,
     /// The service whose traffic the connection carries now.
     pub(super) service: Mutex<Option<OverlayId>>,
     pub(super) active_at: Mutex<Instant>,
+    /// Whether only the end of the connection ends the response, as in HTTP/1.0.
+    pub(super) is_unframed: AtomicBool,
     /// The visitor's and the replica's end of an accepted websocket.
     pub(super) websocket: Mutex<Option<[OnUpgrade; 2]>>,
 }
 
+impl ClientObserver for Visitor {
+    fn on_traffic(&self, sent: usize) {
+        *lock(&self.active_at) = Instant::now();
+        if let Some((traffic, service)) = self.traffic.as_ref().zip(*lock(&self.service))
+            && sent > 0
+        {
+            let mut payload = Payload::own(service, SendReason::Gateway, None);
+            payload.bytes = sent as u64;
+            traffic.note(payload);
+        }
+    }
+
+    fn is_unframed(&self) -> bool {
+        self.is_unframed.load(Relaxed)
+    }
+}
+
 impl Visitor {
     pub(super) async fn respond(&self, request: Request<Incoming>) -> Response<Body> {
+        let has_chunks = request.version() >= Version::HTTP_11;
         let mut response = tokio::select! {
             biased;
             response = self.route(request) => response,
@@ -61,17 +92,30 @@ impl Visitor {
                 page(StatusCode::GATEWAY_TIMEOUT, "The server has not answered.")
             }
         };
+        let has_length = response.headers().contains_key(CONTENT_LENGTH)
+            || response.body().size_hint().exact().is_some();
+        self.is_unframed.store(!has_chunks && !has_length, Relaxed);
+
         let node = response.headers_mut().entry(NODE_HEADER);
         node.or_insert_with(|| header_of(opus_swarm::peer_id(&self.gateway)));
         response
     }
 
-    /// Waits for a `time` without traffic, and meanwhile closes old connections to replicas.
-    pub(super) async fn is_silent_for(&self, time: Duration) {
-        while lock(&self.active_at).elapsed() < time {
-            sleep(Duration::from_secs(1)).await;
-            self.pool.expire();
+    /// The time since the last traffic.
+    pub(super) fn silence(&self) -> Duration {
+        lock(&self.active_at).elapsed()
+    }
+
+    async fn is_silent_for(&self, time: Duration) {
+        while self.silence() < time {
+            sleep(time.saturating_sub(self.silence())).await;
         }
+    }
+
+    /// Records the entry and the service that the connection carries from now on.
+    pub(super) fn enter(&self, host: &VirtualHost, view: &ServiceView) {
+        *lock(&self.entry) = Some(Arc::clone(&host.gate));
+        *lock(&self.service) = Some(view.service.overlay);
     }
 
     pub(super) fn host(&self, name: &str) -> Option<Arc<VirtualHost>> {
@@ -79,7 +123,14 @@ impl Visitor {
     }
 
     pub(super) fn find(&self, fits: impl Fn(&VirtualHost) -> bool) -> Option<Arc<VirtualHost>> {
-        self.hosts.borrow().iter().find(|it| fits(it)).cloned()
+        // Any machine can send `Host: localhost`.
+        let is_visible =
+            |host: &VirtualHost| self.address.ip().is_loopback() || !host.gate.url.is_local();
+        self.hosts
+            .borrow()
+            .iter()
+            .find(|host| fits(host) && is_visible(host))
+            .cloned()
     }
 
     async fn route(&self, request: Request<Incoming>) -> Response<Body> {
@@ -130,7 +181,7 @@ impl Visitor {
     ) -> io::Result<Response<Body>> {
         let view = host.upstream.view().await?;
         view.service.count(1);
-        *lock(&self.service) = Some(view.service.overlay);
+        self.enter(host, &view);
         if let Some(response) = host.site.respond(&host.upstream, &view, &head).await? {
             return Ok(response);
         }
@@ -141,10 +192,18 @@ impl Visitor {
         head.headers.insert("x-forwarded-for", ip);
         head.headers.insert("x-forwarded-proto", scheme);
         head.version = Version::HTTP_11;
+
+        let turn = match view.content {
+            Some(_) => Some(host.upstream.take_turn(self.address.ip()).await),
+            None => None,
+        };
         let mut attempts = Attempts::new(&host.upstream, &view);
         attempts.visitor = view.content.is_none().then_some((self.address, &self.pool));
         let mut response = match forward(attempts, head, body).await {
             Err(error) if error.kind() != ErrorKind::NotConnected => {
+                host.upstream
+                    .tunnels
+                    .warn_of_name(|| format!("visitors of {} get 502: {error}", host.gate.url));
                 return Ok(page(StatusCode::BAD_GATEWAY, "The server has failed."));
             }
             result => result?,
@@ -155,7 +214,8 @@ impl Visitor {
         }
         filter_headers(response.headers_mut(), &[]);
         *response.version_mut() = Version::HTTP_11;
-        Ok(response.map(|body| body.map_err(io::Error::other).boxed_unsync()))
+        Ok(response
+            .map(|body| opus_web::streamed(body.map_err(io::Error::other).boxed_unsync(), turn)))
     }
 }
 
@@ -169,7 +229,12 @@ async fn forward(
     for _ in (1..ATTEMPTS_MAX).filter(|_| is_safe) {
         let request = Request::from_parts(head.clone(), full(""));
         match attempts.send(request, Some(Duration::MAX)).await {
-            Err(error) if error.kind() != ErrorKind::NotConnected => {}
+            // A malformed response shows that the request has run.
+            Err(error)
+                if !matches!(
+                    error.kind(),
+                    ErrorKind::NotConnected | ErrorKind::InvalidData
+                ) => {}
             result => return result,
         }
     }

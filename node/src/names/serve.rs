@@ -13,6 +13,7 @@ use hickory_proto::{
     rr::Name,
 };
 use opus_core::{Bucket, Time};
+use opus_places::{Claimant, Places};
 use opus_runtime::{
     Subscription,
     tunnel::{Asker, LimitWarning, ReplySocket},
@@ -25,7 +26,6 @@ use opus_transport::{
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-    sync::Semaphore,
     task::JoinHandle,
     time::{interval, sleep, timeout},
 };
@@ -42,7 +42,7 @@ const QUERY_BYTES_MAX: usize = 1_500;
 /// Maximum concurrent lookups of uncached names. Overflow: the query is dropped, and the client
 /// retries.
 const LOOKUPS_MAX: usize = 256;
-/// Maximum TCP connections. Overflow: closed immediately.
+/// Maximum TCP connections. Overflow: one of the greediest address is closed.
 const CONNECTIONS_MAX: usize = 256;
 /// Idle timeout of a TCP connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -156,7 +156,7 @@ async fn evict(names: Arc<Names>) {
 
 async fn answer_datagrams(socket: ReplySocket, names: Arc<Names>, limits: Arc<Limits>) {
     let socket = Arc::new(socket);
-    let permits = Arc::new(Semaphore::new(LOOKUPS_MAX));
+    let lookups = Places::default();
     let (mut buffer, warning) = (vec![0; QUERY_BYTES_MAX], LimitWarning::default());
     let mut errors = 0;
     while errors < ERRORS_MAX {
@@ -190,7 +190,7 @@ async fn answer_datagrams(socket: ReplySocket, names: Arc<Names>, limits: Arc<Li
             reply(&socket, &bytes, asker, traffic).await;
             continue;
         }
-        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
+        let Some(place) = lookups.take(Claimant::visitor(from), LOOKUPS_MAX) else {
             warning.log(&names.handle, || {
                 format!("DNS clients have reached the limit of {LOOKUPS_MAX} pending lookups")
             });
@@ -198,11 +198,12 @@ async fn answer_datagrams(socket: ReplySocket, names: Arc<Names>, limits: Arc<Li
         };
         let (socket, names) = (Arc::clone(&socket), Arc::clone(&names));
         opus_transport::task::spawn(async move {
-            let answer = resolve(&names, &request, from).await;
-            if let Some(bytes) = answer::datagram(&request, &answer) {
+            let lookup = async { Ok(resolve(&names, &request, from).await) };
+            if let Ok(answer) = place.during(lookup).await
+                && let Some(bytes) = answer::datagram(&request, &answer)
+            {
                 reply(&socket, &bytes, asker, names.handle.traffic()).await;
             }
-            drop(permit);
         });
     }
 }
@@ -219,7 +220,7 @@ async fn reply(socket: &ReplySocket, bytes: &[u8], to: Asker, traffic: &Traffic)
 }
 
 async fn accept(listener: TcpListener, names: Arc<Names>, limits: Arc<Limits>) {
-    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let connections = Places::default();
     let (mut errors, warning) = (0, LimitWarning::default());
     while errors < ERRORS_MAX {
         let Ok((stream, from)) = listener.accept().await else {
@@ -228,7 +229,7 @@ async fn accept(listener: TcpListener, names: Arc<Names>, limits: Arc<Limits>) {
             continue;
         };
         errors = 0;
-        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
+        let Some(place) = connections.take(Claimant::visitor(from.ip()), CONNECTIONS_MAX) else {
             warning.log(&names.handle, || {
                 format!("DNS clients have reached the limit of {CONNECTIONS_MAX} TCP connections")
             });
@@ -237,8 +238,8 @@ async fn accept(listener: TcpListener, names: Arc<Names>, limits: Arc<Limits>) {
         let (names, limits) = (Arc::clone(&names), Arc::clone(&limits));
         opus_transport::task::spawn(async move {
             // An error only means that the client disconnected.
-            drop(serve_tcp(stream, from.ip().to_canonical(), &names, &limits).await);
-            drop(permit);
+            let served = serve_tcp(stream, from.ip().to_canonical(), &names, &limits);
+            drop(place.during(served).await);
         });
     }
 }

@@ -48,6 +48,7 @@ pub(super) struct Grant {
     pub(super) disk_bytes: u64,
     /// Whether a service's port is on loopback.
     pub(super) loopback: bool,
+    /// Whether the service or its network admits only some nodes.
     pub(super) is_private: bool,
 }
 

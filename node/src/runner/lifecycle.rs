@@ -422,7 +422,7 @@ impl Lifecycle {
         let exposed = address.as_mut().filter(|at| !at.ip().is_loopback());
         if let Some(at) = exposed.filter(|_| grant.loopback) {
             if grant.is_private {
-                let why = "a private service must bind 127.0.0.1, or clients need no permit";
+                let why = "it must bind 127.0.0.1, because its service or network is private";
                 return Err(Failed::Other(why.to_owned()));
             }
             at.set_ip(Ipv4Addr::LOCALHOST.into());

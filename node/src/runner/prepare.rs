@@ -56,8 +56,11 @@ async fn attempt(tenant: &Tenant, source: &ProgramSource) -> Option<()> {
     let runner = &tenant.runner;
     let started = runner.now();
     let result = match (held.kind, host.clone()) {
-        (ContentKind::Site, _) => runner.spawner().map(drop),
-        (ContentKind::Wasm, Ok(host)) => compile(runner, held.clone(), host).await,
+        (ContentKind::Site, _) => runner.sandbox_gaps().await.map(drop),
+        (ContentKind::Wasm, Ok(host)) => {
+            repair(tenant, held).await;
+            compile(runner, held.clone(), host).await
+        }
         (ContentKind::Wasm, Err(why)) => Err(io::Error::other(why)),
     };
     let hosting = runner.0.handle.hosting();
@@ -74,6 +77,29 @@ async fn attempt(tenant: &Tenant, source: &ProgramSource) -> Option<()> {
         tenant.recheck.notified().await;
     }
     Some(())
+}
+
+/// Replaces the damaged pieces of a component. The compiler reports those that stay missing.
+async fn repair(tenant: &Tenant, held: &Held) -> Option<()> {
+    let hosting = tenant.runner.0.handle.hosting();
+    let mut verified = 0;
+
+    // The index names the pages, and these name the other pieces.
+    loop {
+        let (dir, manifest) = (held.dir.clone(), held.manifest);
+        let pieces = spawn_blocking(move || dir.inventory(manifest))
+            .await
+            .ok()?
+            .ok()?
+            .pieces;
+        for (piece, _) in pieces.get(verified..).filter(|rest| !rest.is_empty())? {
+            hosting
+                .obtain(tenant.app.overlay, piece.digest)
+                .await
+                .then_some(())?;
+        }
+        verified = pieces.len();
+    }
 }
 
 /// Compiles a component in a confined process, and stores the result next to its pieces.
@@ -113,7 +139,10 @@ async fn compile(runner: &Runner, held: Held, host: PathBuf) -> io::Result<()> {
         return Err(io::Error::other(match sys::exit_signal(status) {
             None => text.trim().to_owned(),
             Some(signal) if signal == Signal::XFSZ.as_raw() => too_large.to_owned(),
-            Some(_) => format!("the compiler ended ({status}), possibly for lack of memory"),
+            Some(_) => format!(
+                "the compiler ended ({status}), possibly for lack of memory{}",
+                ceiling_note()
+            ),
         }));
     }
     let output = files.join("compiled");
@@ -130,6 +159,13 @@ async fn compile(runner: &Runner, held: Held, host: PathBuf) -> io::Result<()> {
         )
     };
     store(runner, bytes, write).await
+}
+
+fn ceiling_note() -> String {
+    let ceiling = crate::systemd::memory_ceiling().map(|ceiling| ceiling.bytes >> 20);
+    ceiling.map_or_else(String::new, |mib| {
+        format!("; MemoryMax is {mib} MiB, so run `limit --hosting own` and `service install`")
+    })
 }
 
 /// Writes a WebAssembly program to `path`, fetching it if necessary.

@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
-    process::Stdio,
     sync::Arc,
     time::Duration,
 };
@@ -18,7 +17,6 @@ use opus_runtime::service::{
     checks::{bad, good},
 };
 use tokio::{
-    process::Command,
     sync::{broadcast::error::RecvError, watch},
     task::{JoinHandle, spawn_blocking},
     time::{MissedTickBehavior, interval},
@@ -28,7 +26,6 @@ use super::{
     DISK_PER_SLOT, Runner,
     desired::{self, DesiredComponent, Grant, HostPath},
     directory,
-    launch::OWN_NAME,
     lifecycle::Lifecycle,
     tenant::Tenant,
 };
@@ -161,7 +158,8 @@ impl Supervisor {
         let apps = self.apps.clone();
         handle.order(move |core| core.set_program_policy(apps));
         if runs_programs(&self.apps) && self.lacking.is_none() {
-            self.lacking = Some(probe().await);
+            let gaps = self.runner.sandbox_gaps().await.cloned();
+            self.lacking = Some(gaps.unwrap_or_else(|error| vec![error.to_string()]));
         }
         let check = runs_programs(&config.apps).then(|| self.check_sandbox(&config.apps));
         self.runner.components().set_sandbox(check);
@@ -206,6 +204,9 @@ impl Supervisor {
             if grant.held().is_none() {
                 grant.disk_bytes = disk_per_slot * u64::from(grant.slots.max(1));
             }
+            // A port of its own would admit the strangers that the node refuses.
+            grant.is_private |= refuses_strangers(config);
+            grant.loopback |= grant.is_private;
             // The meter cannot see traffic on a component's own port.
             grant.loopback |= config.is_loopback_only() || config.limits.owner_limits_traffic();
         }
@@ -253,22 +254,6 @@ impl Supervisor {
     }
 }
 
-/// Features of the sandbox that this system lacks. A child process tries them.
-async fn probe() -> Vec<String> {
-    let mut command = Command::new(crate::sys::OWN_PROGRAM);
-    command.arg0(OWN_NAME);
-    command.args(["component", "--probe"]).env_clear();
-    command.stdin(Stdio::null()).kill_on_drop(true);
-    match command.output().await {
-        Ok(output) if output.status.success() => {
-            let text = String::from_utf8_lossy(&output.stdout);
-            text.lines().map(str::to_owned).collect()
-        }
-        Ok(output) => vec![String::from_utf8_lossy(&output.stderr).trim().to_owned()],
-        Err(error) => vec![format!("components cannot be started: {error}")],
-    }
-}
-
 /// The program that runs WebAssembly: `named`, or the one next to this program.
 fn find_host(named: Option<PathBuf>) -> HostPath {
     let own = || std::env::current_exe().unwrap_or_default();
@@ -277,6 +262,12 @@ fn find_host(named: Option<PathBuf>) -> HostPath {
         let path = path.display();
         format!("cannot run WebAssembly: {HOST} is missing at {path}: {error}")
     })
+}
+
+fn refuses_strangers(config: &Config) -> bool {
+    config.net.network_key.is_some()
+        || config.net.psk_file.is_some()
+        || !config.net.allow.is_empty()
 }
 
 fn runs_programs(apps: &Apps) -> bool {

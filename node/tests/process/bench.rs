@@ -78,3 +78,37 @@ pub(crate) async fn new_client(to: SocketAddr) -> io::Result<TcpStream> {
     socket.bind(([127, 1, high, low], 0).into())?;
     socket.connect(to).await
 }
+
+/// Connects from the address `from`, and sends `request`.
+pub(crate) async fn send_from(
+    from: [u8; 4],
+    to: SocketAddr,
+    request: &str,
+) -> io::Result<TcpStream> {
+    let socket = tokio::net::TcpSocket::new_v4()?;
+    socket.bind((from, 0).into())?;
+    let mut stream = socket.connect(to).await?;
+    stream.write_all(request.as_bytes()).await?;
+    Ok(stream)
+}
+
+/// The body of the page `path` of `site.test`, at a local gateway. `None` unless the status is 200.
+pub(crate) async fn visit(port: u16, path: &str) -> Option<String> {
+    let request = format!("GET {path} HTTP/1.0\r\nHost: site.test\r\n\r\n");
+    let mut stream = send_from([127, 0, 0, 2], ([127, 0, 0, 1], port).into(), &request)
+        .await
+        .ok()?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.ok()?;
+
+    let (head, body) = response.split_once("\r\n\r\n")?;
+    head.contains(" 200 OK").then(|| body.to_owned())
+}
+
+/// Waits until [`visit`] gets `page` for the path `/`.
+pub(crate) async fn serves(port: u16, page: &str) {
+    until(page, async || {
+        visit(port, "/").await.as_deref() == Some(page)
+    })
+    .await;
+}

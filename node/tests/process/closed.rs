@@ -228,3 +228,34 @@ async fn shared_key_outlasts_create_and_expulsion_ends_forward() {
         .await;
     assert_eq!(forward.ended().await, 4);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn second_network_gets_nothing_of_the_first() {
+    let [family, club, laptop] = [Bench::new(), Bench::new(), Bench::new()];
+    let _servers = [
+        start(&family, "create", TCP).await,
+        start(&club, "create", TCP).await,
+    ];
+    let mut node = start(&laptop, &invite(&family, "").await.0, TCP).await;
+    laptop.replace("www/index.html", "photos");
+    laptop
+        .text("--socket n/s deploy www --name album --copies 0")
+        .await;
+    laptop.text("--socket n/s forward album 0:80 --keep").await;
+
+    for (server, is_home) in [(&club, false), (&family, true)] {
+        node.kill().await;
+        node = start(&laptop, &invite(server, "").await.0, TCP).await;
+        becomes(&node, "member").await;
+        for (home, command) in [
+            (&laptop, "shares"),
+            (&laptop, "app list"),
+            (&laptop, "name"),
+            (server, "app list"),
+        ] {
+            let text = home.text(&format!("--socket n/s {command}")).await;
+            assert_eq!(text.contains("album"), is_home, "{command}: {text}");
+        }
+        assert_eq!(laptop.path("n/data/content").exists(), is_home);
+    }
+}

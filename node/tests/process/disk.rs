@@ -135,3 +135,73 @@ async fn doctor_checks_the_files_of_the_node_that_answers() {
     fs::rename(node.dir.join("d"), node.dir.join("moved")).unwrap();
     fails(&node, "disk", "was deleted").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lack_of_inodes_is_named_and_still_allows_a_ban() {
+    if !Namespaces::MOUNTS.enter().await {
+        return;
+    }
+    let bench = Bench::new();
+    let owner = bench.local("a", "").await;
+    let disk = bench.path("n/d");
+    fs::create_dir_all(&disk).unwrap();
+    mount(&["-t", "tmpfs", "-o", "nr_inodes=300", "none"], &disk);
+    let mut node = bench.join("n", &owner, "--set hosting=all").await;
+
+    for number in 0..400 {
+        bench.replace(&format!("www/{number}"), &number.to_string());
+    }
+    bench
+        .fails("--socket a/s deploy www --name site", 0, "too few inodes")
+        .await;
+
+    assert!((0..300).any(|number| fs::write(disk.join(number.to_string()), "").is_err()));
+    fails(&node, "disk", "no free inodes").await;
+    bench.json("--socket n/s app ban site").await;
+    node.kill().await;
+    unmount(&disk);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn confirmed_copy_survives_a_power_cut() {
+    if !Namespaces::MOUNTS_OF_ROOT.enter().await {
+        return;
+    }
+    let bench = Bench::new();
+    let succeeds = async |program, line| {
+        bench
+            .tool(program, line)
+            .status()
+            .await
+            .is_ok_and(|status| status.success())
+    };
+    fs::create_dir_all(bench.path("n/d")).unwrap();
+    if !succeeds("mkfs.ext4", "-q image 64M").await || !succeeds("mount", "-o loop image n/d").await
+    {
+        return super::bench::skip("OPUS_REQUIRE_LOOP", "no ext4 on a loop device");
+    }
+
+    let mut holder = bench.local("n", "--set hosting=all").await;
+    let owner = bench.join("a", &holder, "").await;
+    bench.replace("www/index.html", "page");
+    assert_eq!(
+        bench
+            .json("--socket a/s deploy www --name site --copies 1")
+            .await["holders"],
+        1
+    );
+    drop(owner);
+    holder.kill().await;
+
+    // The copy has only what has reached the disk.
+    fs::copy(bench.path("image"), bench.path("after")).unwrap();
+    assert!(succeeds("umount", "--lazy n/d").await && succeeds("mount", "-o loop after n/d").await);
+    holder.start().await;
+    let address = super::bench::free_address();
+    bench
+        .text(&format!("--socket n/s gateway add site {address}"))
+        .await;
+    super::bench::serves(address.port(), "page").await;
+    holder.kill().await;
+    assert!(succeeds("umount", "--lazy n/d").await);
+}

@@ -21,6 +21,7 @@ use super::{
 };
 
 mod dns;
+mod manners;
 mod web;
 
 /// Node `a` with a gateway for the service `web`, and node `b`.

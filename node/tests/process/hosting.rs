@@ -10,7 +10,10 @@ use tokio::{
 };
 
 use super::{
-    bench::{Bench, Release, Running, TCP, assert_has, ends, errors, free_address, noise, until},
+    bench::{
+        Bench, Namespaces, Node, PROGRAM, Release, Running, TCP, assert_has, ends, errors,
+        free_address, noise, until,
+    },
     disk::bytes_below,
 };
 
@@ -318,4 +321,98 @@ async fn bad_input_is_refused_with_its_cause() {
             .fails(&format!("deploy {path} --name site"), 1, cause)
             .await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn root_without_capabilities_serves_in_its_sandbox() {
+    if !Namespaces::MOUNTS.enter().await {
+        return;
+    }
+    let bench = with_site();
+    let line =
+        format!("--bounding-set -all {PROGRAM} run --socket a/s --data-dir a/d --listen {TCP}");
+    let _node = Node::new(bench.tool("setpriv", &line), bench.path("a"))
+        .started()
+        .await;
+
+    bench.json(&format!("{DEPLOY} --copies 0")).await;
+    assert!(get(&bench, "a", "", "/").await.ends_with(b"one"));
+}
+
+/// Makes a system call fail for this thread, and for all processes that it starts.
+fn deny_call(call: i64) {
+    let denied = seccompiler::SeccompAction::Errno(libc::ENOSYS.unsigned_abs());
+    let arch = std::env::consts::ARCH.try_into().unwrap();
+    let filter = seccompiler::SeccompFilter::new(
+        [(call, Vec::new())].into(),
+        seccompiler::SeccompAction::Allow,
+        denied,
+        arch,
+    );
+    let program: seccompiler::BpfProgram = filter.unwrap().try_into().unwrap();
+    seccompiler::apply_filter(&program).unwrap();
+}
+
+#[tokio::test]
+async fn volunteer_learns_of_a_weak_sandbox_and_a_broken_one_holds_nothing() {
+    if !Namespaces::MOUNTS.enter().await {
+        return;
+    }
+    let bench = with_site();
+    deny_call(libc::SYS_landlock_create_ruleset);
+    let owner = bench.local("a", "").await;
+    bench
+        .fails("--socket a/s limit --hosting all", 0, "no landlock")
+        .await;
+
+    deny_call(libc::SYS_capset);
+    let _volunteer = bench.join("b", &owner, HOSTING).await;
+    let output = bench.fails(DEPLOY, 0, "the sandbox does not start").await;
+    assert_has(&errors(&output), "must stay online");
+    assert!(get(&bench, "b", "", "/").await.ends_with(b"one"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn holder_replaces_the_damaged_pieces_and_code_of_a_component() {
+    if !std::path::Path::new(PROGRAM)
+        .with_file_name("opus-apphost")
+        .exists()
+    {
+        return super::bench::skip("CI", "opus-apphost is not built");
+    }
+    let bench = Bench::new();
+    let component = wat::parse_str(include_str!("../../apphost/tests/guest.wat")).unwrap();
+    fs::write(bench.path("www"), &component).unwrap();
+    let mut owner = bench.local("a", "").await;
+    let mut holder = bench.join("b", &owner, HOSTING).await;
+    assert_eq!(
+        bench.json(&format!("{DEPLOY} --copies 1")).await["holders"],
+        1
+    );
+    holder.stop().await;
+
+    let files = walkdir::WalkDir::new(bench.path("b/d/content"))
+        .into_iter()
+        .flatten();
+    let mut damaged = Vec::new();
+    for path in files.map(walkdir::DirEntry::into_path) {
+        if let Ok(mut bytes) = fs::read(&path)
+            && bytes.len() >= component.len()
+        {
+            bytes[1_000] ^= 1;
+            fs::write(&path, &bytes).unwrap();
+            damaged.push((path, bytes));
+        }
+    }
+    assert_eq!(damaged.len(), 2);
+
+    holder.start().await;
+    for (path, bad) in damaged {
+        until("the repair", async || {
+            fs::read(&path).is_ok_and(|bytes| bytes != bad)
+        })
+        .await;
+    }
+    owner.stop().await;
+    assert!(get(&bench, "b", "", "/").await.ends_with(b"hello"));
 }

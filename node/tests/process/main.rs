@@ -6,6 +6,7 @@
 #![cfg(test)]
 
 mod bench;
+mod boundaries;
 mod cli;
 mod clients;
 mod closed;
@@ -23,6 +24,7 @@ mod groups;
 mod hostile_peers;
 mod hostile_programs;
 mod hosting;
+mod interruptions;
 mod invite;
 mod keys;
 mod lifecycle;
@@ -35,6 +37,7 @@ mod permits;
 mod prices;
 mod releases;
 mod restart;
+mod rollouts;
 mod services;
 mod settings;
 mod share;

@@ -101,3 +101,22 @@ async fn flood_of_specs_displaces_no_local_application() {
         assert_eq!(meaning(&bench, name).await, app);
     }
 }
+
+#[tokio::test]
+async fn pin_survives_a_crash_right_after_its_first_use() {
+    let bench = Bench::new();
+    let (mut a, _b) = pair(&bench, "").await;
+    let web = deploy(&bench, "b", "owner", "web").await;
+    listed(&bench, &web).await;
+
+    meaning(&bench, "web").await;
+    a.kill().await;
+    a.start().await;
+    assert!(
+        bench
+            .json("--socket a/s name")
+            .await
+            .to_string()
+            .contains(&web)
+    );
+}

@@ -1,132 +1,120 @@
-//! The files of rustls-acme's `DirCache`, but private, replaced atomically, and checked.
+//! The files of ACME accounts and certificates: private, replaced atomically, and checked.
+//!
+//! Names and formats are those of rustls-acme's `DirCache`, which earlier releases wrote.
 
-use std::{fs, io, path::PathBuf};
-
-use async_trait::async_trait;
-use opus_keys::sys;
-use opus_text::file::check_regular;
-use rustls_acme::{AccountCache, CertCache, caches::DirCache};
-use tempfile::TempDir;
-use tokio::sync::watch;
-use tokio_rustls::rustls::{
-    crypto::aws_lc_rs::sign::any_ecdsa_type,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-    sign::CertifiedKey,
+use std::{
+    fs,
+    io::{self, Write as _},
+    path::{Path, PathBuf},
 };
 
-#[derive(Clone)]
-pub(crate) struct KeyCache {
+use data_encoding::BASE64URL_NOPAD;
+use opus_keys::sys;
+use opus_text::file::{self, check_regular};
+use sha2::{Digest as _, Sha256};
+use tempfile::NamedTempFile;
+
+use crate::PEM_BYTES_MAX;
+
+/// One file of the cache.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct KeyFile {
     dir: PathBuf,
-    /// The latest key and chain, so that a full disk causes no further orders.
-    pub(crate) latest: watch::Sender<Option<Vec<u8>>>,
+    name: String,
 }
 
-impl KeyCache {
-    pub(crate) fn create(dir: PathBuf) -> io::Result<Self> {
-        sys::create_dir(&dir, 0o700)?;
-        // Earlier releases left their keys readable for all users.
-        for file in fs::read_dir(&dir)?.flatten() {
-            if !file.file_name().as_encoded_bytes().starts_with(b"cached_") {
-                continue;
-            }
-            // `DirCache` reads without a limit.
-            if let Ok(metadata) = file.path().metadata()
-                && let Err(error) = check_regular(&metadata, crate::PEM_BYTES_MAX)
-            {
-                tracing::warn!(%error, path = ?file.path(), "removing a corrupt key");
-                drop(fs::remove_file(file.path()));
-            } else if let Err(error) = fs::set_permissions(file.path(), sys::permissions(0o600)) {
-                tracing::warn!(%error, path = ?file.path(), "failed to make a key private");
-            }
+/// Creates the cache's directory, and makes its keys private.
+pub(crate) fn prepare(dir: &Path) -> io::Result<()> {
+    sys::create_dir(dir, 0o700)?;
+
+    // Earlier releases left their keys readable for all users.
+    for file in fs::read_dir(dir)?.flatten() {
+        if file.file_name().as_encoded_bytes().starts_with(b"cached_")
+            && let Err(error) = fs::set_permissions(file.path(), sys::permissions(0o600))
+        {
+            tracing::warn!(%error, path = ?file.path(), "failed to make a key private");
         }
-        let latest = watch::Sender::new(None);
-        Ok(Self { dir, latest })
+    }
+    Ok(())
+}
+
+impl KeyFile {
+    /// The account's key in PKCS #8.
+    pub(crate) fn of_account(dir: &Path, contact: Option<&str>, directory: &str) -> Self {
+        Self::new(dir, "account", contact, directory)
     }
 
-    fn stage(&self) -> io::Result<TempDir> {
-        tempfile::Builder::new()
-            .permissions(sys::permissions(0o700))
-            .tempdir_in(&self.dir)
+    /// The key and the chain of `host` in PEM.
+    pub(crate) fn of_host(dir: &Path, host: &str, directory: &str) -> Self {
+        Self::new(dir, "cert", Some(host), directory)
     }
 
-    fn commit(&self, staged: &TempDir) -> io::Result<()> {
-        for file in fs::read_dir(staged)?.flatten() {
-            fs::set_permissions(file.path(), sys::permissions(0o600))?;
-            fs::rename(file.path(), self.dir.join(file.file_name()))?;
+    fn new(dir: &Path, kind: &str, subject: Option<&str>, directory: &str) -> Self {
+        let subject = subject
+            .map(|subject| format!("{subject}\0"))
+            .unwrap_or_default();
+        let hash = BASE64URL_NOPAD.encode(&Sha256::digest(subject + directory));
+        Self {
+            dir: dir.to_owned(),
+            name: format!("cached_{kind}_{hash}"),
         }
-        Ok(())
     }
-}
 
-#[async_trait]
-impl CertCache for KeyCache {
-    type EC = io::Error;
-
-    async fn load_cert(&self, hosts: &[String], url: &str) -> io::Result<Option<Vec<u8>>> {
-        if self.latest.borrow().is_none() {
-            let stored = DirCache::new(&self.dir).load_cert(hosts, url).await?;
-            let stored = stored.filter(|pem| matching_pair(pem).is_some());
-            self.latest.send_replace(stored);
+    /// Returns what `parse` makes of the content. Logs a file that is unusable.
+    pub(crate) fn load<T>(&self, parse: impl FnOnce(Vec<u8>) -> Option<T>) -> Option<T> {
+        let path = self.dir.join(&self.name);
+        let bytes = check_regular(&path.metadata().ok()?, PEM_BYTES_MAX)
+            .and_then(|()| file::read(&path, PEM_BYTES_MAX));
+        let content = bytes.ok().and_then(parse);
+        if content.is_none() {
+            tracing::warn!(?path, "replacing a corrupt or unreadable key");
         }
-        Ok(self.latest.borrow().clone())
+        content
     }
 
-    async fn store_cert(&self, hosts: &[String], url: &str, pem: &[u8]) -> io::Result<()> {
-        self.latest.send_replace(Some(pem.to_vec()));
-        let staged = self.stage()?;
-        DirCache::new(&staged).store_cert(hosts, url, pem).await?;
-        self.commit(&staged)
+    /// Replaces the content, and returns once it is on disk.
+    pub(crate) fn store(&self, bytes: &[u8]) -> io::Result<()> {
+        sys::create_dir(&self.dir, 0o700)?;
+        let mut fresh = NamedTempFile::new_in(&self.dir)?;
+        fresh.write_all(bytes)?;
+        fresh.as_file().sync_all()?;
+
+        fresh.persist(self.dir.join(&self.name))?;
+        fs::File::open(&self.dir)?.sync_all()
     }
-}
-
-#[async_trait]
-impl AccountCache for KeyCache {
-    type EA = io::Error;
-
-    async fn load_account(&self, mail: &[String], url: &str) -> io::Result<Option<Vec<u8>>> {
-        let key = DirCache::new(&self.dir).load_account(mail, url).await?;
-        Ok(key.filter(|key| any_ecdsa_type(&PrivateKeyDer::Pkcs8(key[..].into())).is_ok()))
-    }
-
-    async fn store_account(&self, mail: &[String], url: &str, key: &[u8]) -> io::Result<()> {
-        let staged = self.stage()?;
-        DirCache::new(&staged).store_account(mail, url, key).await?;
-        self.commit(&staged)
-    }
-}
-
-/// rustls-acme would deploy a certificate with another key or half a chain, which clients refuse.
-fn matching_pair(pem: &[u8]) -> Option<CertifiedKey> {
-    let key = any_ecdsa_type(&PrivateKeyDer::from_pem_slice(pem).ok()?).ok()?;
-    let chain = CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>();
-    Some(CertifiedKey::new(chain.ok()?, key)).filter(|it| it.keys_match().is_ok())
 }
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt;
-
     use super::*;
 
-    #[tokio::test]
-    async fn replaces_corrupt_files_and_keeps_keys_private() {
-        let dir = TempDir::new().unwrap();
-        let plain = DirCache::new(&dir);
-        plain.store_cert(&[], "old", b"corrupt").await.unwrap();
-        plain
-            .store_cert(&[], "huge", &vec![0; 2 << 20])
-            .await
-            .unwrap();
-        let cache = KeyCache::create(dir.path().into()).unwrap();
-        assert_eq!(cache.load_cert(&[], "old").await.unwrap(), None);
-        plain.store_account(&[], "ca", b"").await.unwrap();
-        assert_eq!(cache.load_account(&[], "ca").await.unwrap(), None);
-        let key = rustls_acme::acme::Account::generate_key_pair();
-        cache.store_account(&[], "ca", &key).await.unwrap();
-        cache.store_cert(&[], "ca", &key).await.unwrap();
-        assert_eq!(cache.load_account(&[], "ca").await.unwrap(), Some(key));
+    #[test]
+    fn replaces_corrupt_files_and_keeps_keys_private() {
+        let dir = tempfile::tempdir().unwrap();
+        let [old, huge] = ["old", "huge"].map(|host| KeyFile::of_host(dir.path(), host, "ca"));
+        fs::write(dir.path().join(&old.name), "readable").unwrap();
+        fs::write(dir.path().join(&huge.name), vec![0; 2 << 20]).unwrap();
+
+        prepare(dir.path()).unwrap();
+        assert_eq!(huge.load(Some), None);
+        huge.store(b"key").unwrap();
+        assert_eq!(huge.load(Some).unwrap(), b"key");
+
         let files = fs::read_dir(&dir).unwrap().flatten();
-        let modes = files.map(|it| it.metadata().unwrap().permissions().mode() & 0o777);
-        assert_eq!(modes.collect::<Vec<_>>(), [0o600; 3]);
+        let modes = files.map(|file| sys::mode(&file.metadata().unwrap()));
+        assert_eq!(modes.collect::<Vec<_>>(), [0o600; 2]);
+    }
+
+    #[test]
+    fn names_are_those_of_earlier_releases() {
+        let dir = Path::new("");
+        assert_eq!(
+            KeyFile::of_host(dir, "a.test", "ca").name,
+            "cached_cert_9q-tRNm8_QlUzfcwZa3QCU0EIIQ61OcimXM1zpGaXfQ"
+        );
+        assert_eq!(
+            KeyFile::of_account(dir, None, "ca").name,
+            "cached_account_aVkJcAHRBQGsfVTAvbjbYUIPZY8pIswm5G1TYRmjESY"
+        );
     }
 }

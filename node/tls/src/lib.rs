@@ -23,6 +23,7 @@ use tokio_rustls::{
         client::verify_server_name,
         crypto::{CryptoProvider, aws_lc_rs},
         pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
+        sign::{CertifiedKey, SingleCertAndKey},
     },
     server::TlsStream,
 };
@@ -31,6 +32,8 @@ pub use self::acme::AcmeOptions;
 
 /// First byte of a TLS connection.
 pub const HANDSHAKE: u8 = 0x16;
+/// The only protocol that an ACME authority offers when it validates a host (RFC 8737).
+const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
 /// Interval at which the files of a certificate are read again.
 const REREAD_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum size of a PEM file. The bundle of all public roots has about 220 KB.
@@ -100,7 +103,11 @@ impl Certificate {
         start: StartHandshake<T>,
     ) -> io::Result<Option<TlsStream<T>>> {
         let missing = io::ErrorKind::NotFound;
-        if rustls_acme::is_tls_alpn_challenge(&start.client_hello()) {
+        let is_validation = start
+            .client_hello()
+            .alpn()
+            .is_some_and(|protocols| protocols.eq([ACME_PROTOCOL]));
+        if is_validation {
             let config = self.state.borrow().challenge.clone().ok_or(missing)?;
             start.into_stream(config).await?.shutdown().await?;
             return Ok(None);
@@ -134,11 +141,8 @@ fn read_files(
     let bad_key = |error: &dyn Error| format!("its key {}: {error}", key.display());
     let key = read_pem(key).map_err(|it| bad_key(&it))?;
     let key = PrivateKeyDer::from_pem_slice(&key).map_err(|it| bad_key(&it))?;
-    let mut config = ServerConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()?
-        .with_no_client_auth()
-        .with_single_cert(chain, key)
-        .map_err(|it| bad_key(&it))?;
+    let mut config =
+        server_config(CertifiedKey::from_der(chain, key, &provider()).map_err(|it| bad_key(&it))?);
     if let Some(old) = old {
         config.session_storage = Arc::clone(&old.session_storage);
     }
@@ -147,6 +151,14 @@ fn read_files(
         expires_s,
         ..CertificateState::default()
     })
+}
+
+fn server_config(key: CertifiedKey) -> ServerConfig {
+    ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect("the provider supports the default versions")
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)))
 }
 
 fn read_pem(path: &Path) -> io::Result<Vec<u8>> {

@@ -15,6 +15,7 @@ mod reply;
 mod server;
 mod site;
 mod site_replica;
+mod streamed;
 mod sys;
 mod transfer;
 mod upload;
@@ -25,5 +26,6 @@ pub use self::{
     server::{Handler, NODE_HEADER, WebReplica, log},
     site::respond,
     site_replica::{MANIFEST_HEADER, PIECE_PATH, VISITS_HEADER, serve_site},
+    streamed::streamed,
     upload::DrainedBody,
 };

@@ -5,6 +5,7 @@ use std::{
     env,
     fmt::Display,
     io::{self, Write as _},
+    net::IpAddr,
     pin::pin,
     sync::{
         Arc, Mutex, MutexGuard,
@@ -13,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use http_body_util::BodyExt as _;
+use futures::FutureExt as _;
 use hyper::{
     Request, Response,
     body::Incoming,
@@ -25,19 +26,26 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use opus_content::PieceDir;
 use opus_fetch::{Digest, manifest::Manifest};
 use opus_ipc::{client::Client, message::ContentReport};
+use opus_places::{Claimant, Door, HeldPlace, Places};
 use tokio::{
     net::{TcpListener, TcpStream},
-    sync::{Semaphore, watch},
+    sync::watch,
     time::{Instant, sleep, timeout},
 };
 
-use crate::{disk::LocalPieces, reply::Body, transfer::FRAME_BYTES, upload::DrainedBody};
+use crate::{
+    disk::LocalPieces, reply::Body, streamed::streamed, transfer::FRAME_BYTES, upload::DrainedBody,
+};
 
 /// The peer id of the node that produced a response.
 pub const NODE_HEADER: HeaderName = HeaderName::from_static("opus-node");
 
-/// Each connection buffers about 100 KiB at most. Further clients wait in the listener's backlog.
-const CONNECTIONS_MAX: u32 = 512;
+/// Each connection buffers about 100 KiB at most. Overflow: see [`HttpServer::accept`].
+const CONNECTIONS_MAX: usize = 512;
+/// Clients that wait for one of these. Overflow: those of the greediest address are closed.
+const WAITING_MAX: usize = 128;
+/// Interval of the checks for a free place.
+const PLACE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Age at which a connection ends with its next response, so that clients find nearer replicas.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(5);
@@ -55,7 +63,8 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Answers the requests for one release.
 pub trait Handler: Send + Sync + 'static {
-    /// Returns the response. Its body may outlive the handler.
+    /// Returns the response. Its body may outlive the handler. The request has its
+    /// [`Claimant`] as an extension.
     fn handle(&self, request: Request<DrainedBody>) -> impl Future<Output = Response<Body>> + Send;
 
     /// How often `request` counts in the replica's figures.
@@ -112,7 +121,9 @@ impl WebReplica {
         let server = Arc::new(HttpServer {
             handler: watch::Sender::new(Arc::new(first)),
             node: HeaderValue::from_str(&self.node).map_err(io::Error::other)?,
-            connections: Arc::new(Semaphore::new(CONNECTIONS_MAX as usize)),
+            connections: Places::default(),
+            waiting: Places::default(),
+            is_stopping: false.into(),
             totals: Mutex::default(),
             in_progress: Arc::default(),
         });
@@ -122,9 +133,13 @@ impl WebReplica {
             Some(never) = self.report(&server, &mut serving, load) => match never {},
             _ = stop => {}
         }
-        // Waiting for all permits makes the replica full, which closes its connections.
-        let drained = timeout(DRAIN_MAX, server.connections.acquire_many(CONNECTIONS_MAX)).await;
-        if drained.is_err() {
+        server.is_stopping.store(true, Relaxed);
+        let drained = async {
+            while server.connections.count() + server.waiting.count() > 0 {
+                sleep(PLACE_INTERVAL).await;
+            }
+        };
+        if timeout(DRAIN_MAX, drained).await.is_err() {
             log("opus: stopped with unfinished requests");
         }
         if let Some(client) = &self.client {
@@ -190,38 +205,87 @@ pub fn log(line: impl Display) {
 struct HttpServer<H> {
     handler: watch::Sender<Arc<H>>,
     node: HeaderValue,
-    connections: Arc<Semaphore>,
+    connections: Places,
+    waiting: Places,
+    is_stopping: AtomicBool,
     totals: Mutex<ContentReport>,
     /// Each request holds a clone until its body is sent.
     in_progress: Arc<()>,
 }
 
 impl<H: Handler> HttpServer<H> {
+    /// Clients of the node wait in the listener's backlog, because it has shared out its
+    /// tunnels already. Others wait in a queue, so that they hold up no other address.
     async fn accept(self: &Arc<Self>, listener: &TcpListener) {
-        while let Ok(permit) = Arc::clone(&self.connections).acquire_owned().await {
-            match listener.accept().await {
-                Ok((stream, _)) => {
-                    let server = Arc::clone(self);
-                    tokio::spawn(async move {
-                        server.serve_connection(stream).await;
-                        drop(permit);
-                    });
-                }
+        while !self.is_stopping.load(Relaxed) {
+            let (stream, from) = match listener.accept().await {
+                Ok(accepted) => accepted,
                 Err(error) => {
                     log(format!("opus: cannot accept a client: {error}"));
                     sleep(IDLE_MIN).await;
+                    continue;
                 }
-            }
+            };
+
+            let is_local = stream.local_addr().is_ok_and(|own| own.ip() == from.ip());
+            let claimant = Claimant::visitor(from.ip());
+            let place = if is_local {
+                Some(self.wait_for_place(claimant).await)
+            } else {
+                self.connections.take(claimant, CONNECTIONS_MAX)
+            };
+            let server = Arc::clone(self);
+            tokio::spawn(async move {
+                let place = if let Some(place) = place {
+                    place
+                } else {
+                    let queued = server.waiting.take(claimant, WAITING_MAX)?;
+                    queued
+                        .during(server.wait_for_place(claimant).map(Ok))
+                        .await
+                        .ok()?
+                };
+                let visitor = (!is_local).then_some(from.ip());
+                place
+                    .during(Box::pin(server.serve_connection(stream, visitor)).map(Ok))
+                    .await
+                    .ok()
+            });
         }
     }
 
-    async fn serve_connection(&self, stream: TcpStream) {
+    async fn wait_for_place(&self, claimant: Claimant) -> HeldPlace {
+        loop {
+            if let Some(place) = self.connections.take(claimant, CONNECTIONS_MAX) {
+                return place;
+            }
+            sleep(PLACE_INTERVAL).await;
+        }
+    }
+
+    /// `visitor`: the client's address, unless it has come through this machine's node.
+    async fn serve_connection(&self, stream: TcpStream, visitor: Option<IpAddr>) {
         // These fail only on a broken connection, which the first read ends.
         stream.set_nodelay(true).ok();
         crate::sys::limit_stall(&stream, STALL_MAX);
         let expiry = Instant::now() + CONNECTION_AGE_MAX;
         let was_active = AtomicBool::new(false);
-        let service = service_fn(|request| {
+        let service = service_fn(|mut request: Request<Incoming>| {
+            let forwarded = || {
+                request
+                    .headers()
+                    .get("x-forwarded-for")?
+                    .to_str()
+                    .ok()?
+                    .parse()
+                    .ok()
+            };
+            let claimant = visitor.map_or_else(
+                || Claimant::new(Door::Program, forwarded()),
+                Claimant::visitor,
+            );
+            request.extensions_mut().insert(claimant);
+
             was_active.store(true, Relaxed);
             self.answer(request, expiry)
         });
@@ -263,13 +327,7 @@ impl<H: Handler> HttpServer<H> {
         if start >= expiry || self.is_full() {
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        Ok(response.map(|body| {
-            Body::new(body.map_err(move |error| {
-                // Makes the body own it.
-                let _ = &in_progress;
-                error
-            }))
-        }))
+        Ok(response.map(|body| streamed(body, in_progress)))
     }
 
     fn report(&self, app: &str, serving: Digest) -> ContentReport {
@@ -286,6 +344,6 @@ impl<H: Handler> HttpServer<H> {
     }
 
     fn is_full(&self) -> bool {
-        self.connections.available_permits() == 0
+        self.is_stopping.load(Relaxed) || self.connections.count() >= CONNECTIONS_MAX
     }
 }

@@ -64,7 +64,7 @@ impl fmt::Display for Breach {
 /// | `lost-within-keep` | a reported gap, although the sender's node still kept the frames |
 /// | `false-gap` | a reported gap in the complete class, although no frame is missing or in doubt |
 /// | `late` | a timed frame arrived after its deadline |
-/// | `spec-regressed` | a node went back to an older version of a spec |
+/// | `spec-regressed` | a node went back to an older version of a spec, without a restore |
 /// | `wrong-bytes` | a connection lost, repeated, reordered or changed bytes |
 /// | `needless-reset` | a connection was reset, although the nodes of both ends kept running |
 /// | `silent-cut` | a connection ended without a reset |
@@ -76,6 +76,7 @@ pub fn check_safety(plan: &Plan, history: &History, slack: Duration) -> Vec<Brea
         if let Observation::Version { app, node, version } = *record
             && let Some(before) = versions.insert((app, node), version)
             && version < before
+            && !plan.restores(node)
         {
             let evidence = format!("{app:?} went from version {before} to {version}");
             breaches.push(Breach::new("spec-regressed", *at, node, evidence));

@@ -139,6 +139,8 @@ pub enum Shutdown {
     Kill,
     /// Its machine loses power. A driver that cannot emulate this kills the process.
     PowerLoss,
+    /// Its process is killed, and its data directory is replaced by a backup from an earlier run.
+    Restore,
 }
 
 impl FaultKind {

@@ -5,7 +5,9 @@ use std::{fmt, ops::RangeInclusive, time::Duration};
 use opus_core::{Rng, Seed};
 use rand::{RngExt, seq::IndexedRandom};
 
-use crate::fault::{Fault, FaultKind, draw_faulty, draw_schedule, draw_shrinks};
+use crate::fault::{
+    Disturbance, Fault, FaultKind, Shutdown, draw_faulty, draw_schedule, draw_shrinks,
+};
 
 /// The default of `limits.up`.
 const TOWN_UPLINK_KBIT_PER_S: u32 = 10_000;
@@ -188,6 +190,27 @@ impl Plan {
         let rng = &mut Seed::new(self.seed).derive("chaos members", 0).rng();
         self.schedule.extend(draw_faulty(self, rng));
         self.is_signed = true;
+    }
+
+    /// Turns half of the restarts of single nodes into restores, for a driver with real disks.
+    /// [`Self::SURVIVOR`] keeps its data, so that the specs cannot vanish.
+    pub fn add_restores(&mut self) {
+        let rng = &mut Seed::new(self.seed).derive("chaos backups", 0).rng();
+        for fault in &mut self.schedule {
+            if let Disturbance::Restart(how) = &mut fault.what
+                && matches!(fault.nodes[..], [node] if node != Self::SURVIVOR)
+                && rng.random()
+            {
+                *how = Shutdown::Restore;
+            }
+        }
+    }
+
+    /// Whether the node is restored from a backup at some time.
+    pub fn restores(&self, node: usize) -> bool {
+        self.schedule.iter().any(|fault| {
+            fault.what == Disturbance::Restart(Shutdown::Restore) && fault.nodes == [node]
+        })
     }
 
     /// This plan with only the faults that have these numbers.

@@ -87,7 +87,12 @@ impl Website {
         fs::write(folder.join("index.html"), PAGE)?;
         let package = Package::read(folder, false, Vec::new())?;
         let mut spec = Spec::from_toml(SPEC)?;
-        set_release(&mut spec, package.release, PeerName(lab.id(0)));
+        set_release(
+            &mut spec,
+            package.release,
+            PeerName(lab.id(0)),
+            opus_apps::Rollout::Complete,
+        );
         let name = lab.sign(&spec)?.app.to_string();
         upload(&lab.client(0).await?, &name, &package).await?;
         lab.deploy(&spec).await

@@ -27,6 +27,12 @@ impl Bench {
     /// Starts Pebble at `https://127.0.0.1:14000/dir` with `server.pem`, and a name server for it
     /// that answers with loopback. Stores the root of its certificates in `root.pem`.
     pub async fn pebble(&self) -> [Process; 2] {
+        // By default, Pebble adds random delays.
+        self.pebble_with(("PEBBLE_VA_NOSLEEP", "1")).await
+    }
+
+    /// Like [`Self::pebble`], with this variable for the delay of validations.
+    pub async fn pebble_with(&self, delay: (&str, &str)) -> [Process; 2] {
         self.self_sign().await;
         let config = json!({"pebble": {
             "listenAddress": "127.0.0.1:14000",
@@ -41,8 +47,7 @@ impl Bench {
         let mut names = self.tool("pebble-challtestsrv", line);
         let names = Process::spawn(&mut names, &self.path("names"));
         let mut pebble = self.tool("pebble", "-config pebble.json -dnsserver 127.0.0.1:8053");
-        // By default, Pebble adds random delays and errors.
-        pebble.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_WFE_NONCEREJECT", "0")]);
+        pebble.envs([delay, ("PEBBLE_WFE_NONCEREJECT", "0")]);
         let pebble = Process::spawn(&mut pebble, &self.path("pebble"));
         let line = "-sf --cacert server.pem -o root.pem https://127.0.0.1:15000/roots/0";
         let has_root = async || self.tool("curl", line).status().await.unwrap().success();

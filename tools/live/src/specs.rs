@@ -9,7 +9,7 @@ use opus_core::codec;
 use opus_ipc::{
     Code,
     client::{CallError, Client},
-    message::{AppDeploy, AppShow, AppUpdate, NodeStatus},
+    message::{AppDeploy, AppShow, AppUpdate},
 };
 use tokio::time::{Instant, sleep};
 
@@ -25,8 +25,8 @@ const DEADLINE_MS: u32 = 8_000;
 /// The highest knob: players buffer seconds, so the tree's delay does not matter.
 const KNOB_MILLI: u32 = 16_000;
 
-/// Age below which a node may not have received the network's specs yet.
-const NODE_AGE_MIN: Duration = Duration::from_secs(1);
+/// Longest wait for the network's current specs. An event also starts without them.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Attempts to deploy while other commands of the owner do the same.
 const ATTEMPTS_MAX: u32 = 5;
@@ -73,10 +73,10 @@ pub(crate) fn origins(event: &Event) -> Result<Spec, SpecError> {
 pub(crate) async fn deploy(client: &Client, owner: &Owner, wanted: &Spec) -> Result<Spec, Failure> {
     let app = AppRef::new(&wanted.name, owner.event.owner).to_string();
     // A second version 1 would compete with the one that is still on its way here.
-    let age = Duration::from_millis(client.call(&NodeStatus {}).await?.uptime_ms);
+    drop(opus_ipc::client::retry(REFRESH_TIMEOUT, || client.refresh(&app)).await);
     let mut attempts = 0;
     loop {
-        let known = fetch(client, &app, NODE_AGE_MIN.saturating_sub(age)).await?;
+        let known = fetch(client, &app, Duration::ZERO).await?;
         let spec = match &known {
             Some(known) => successor(known, wanted)?,
             None => wanted.clone(),

@@ -33,7 +33,8 @@ impl Args {
         match Certificate::from_acme(host, self.acme.clone(), cache.ok_or_else(no_home)?) {
             Ok(certificate) => Ok(Some(certificate)),
             Err(error) if error.kind() == ErrorKind::InvalidInput => {
-                Err(Failure::usage(error.to_string()).help("give a certificate in PEM format"))
+                Err(Failure::usage(error.to_string())
+                    .help("give an HTTPS URL, and a certificate in PEM format"))
             }
             Err(error) => Err(Failure::failed(error.to_string()).help(help)),
         }

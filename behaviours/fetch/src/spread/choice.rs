@@ -69,6 +69,12 @@ impl<R: Copy + PartialEq> ReleaseChoice<R> {
         }
     }
 
+    /// Takes a whole release in place of the chosen one.
+    pub const fn replace(&mut self, release: R) {
+        self.chosen = Some(release);
+        self.is_whole = true;
+    }
+
     /// Records the runner's result for the `current` release, if it has one.
     pub fn on_result(&mut self, now: Time, current: R, result: Option<Result<(), &str>>) {
         self.rejected.take_if(|it| it.0 <= now || it.1 != current);

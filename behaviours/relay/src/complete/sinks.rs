@@ -14,7 +14,7 @@ use crate::{
     command::{Delivery, Event, Notice},
     config,
     context::Ctx,
-    header::{DELIVERY_GAP, DELIVERY_LAST, FRAME_MAX, delivery_flags},
+    header::{DELIVERY_GAP, DELIVERY_LAST, FRAME_MAX, delivery_flags, is_midstream},
     replay::flags_without_end,
     segments::{Segments, incarnation, incarnation_start},
     sink::{LocalSink, start::FlowStart},
@@ -251,7 +251,8 @@ impl Complete {
             self.stats.offered += u64::from(self.role != Role::Source);
             self.stats.latency.record(entry.age(ctx.now));
         }
-        let gap = if std::mem::take(&mut cursor.has_gap) {
+        let is_late = sink.starts.whole && cursor.since.is_some() && is_midstream(&entry.frame);
+        let gap = if std::mem::take(&mut cursor.has_gap) || is_late {
             DELIVERY_GAP
         } else {
             0

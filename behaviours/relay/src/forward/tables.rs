@@ -125,6 +125,7 @@ impl Forward {
             first,
             statement: self.used_sequences.statement(overlay, source),
             continues: Default::default(),
+            is_midstream: Default::default(),
         };
         self.with(now, overlay, |overlay, ctx| {
             overlay.begin(ctx, source, local);

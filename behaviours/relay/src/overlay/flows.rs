@@ -93,6 +93,7 @@ impl SourceFlows {
     pub(super) fn begin(&mut self, ctx: &mut Ctx<'_>, mut local: LocalSource) {
         if let Some(attached) = &self.local {
             local.continues = attached.continues;
+            local.is_midstream = attached.is_midstream;
         }
         for (number, flow) in self.flows.iter_mut().enumerate() {
             if let Some(flow) = flow {

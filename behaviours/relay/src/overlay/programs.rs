@@ -67,10 +67,12 @@ impl OpenOverlay {
         let stream = stream.ok_or(SendError::NoSource)?;
         let local = stream.local.as_mut().ok_or(SendError::NoSource)?;
         let continues = &mut local.continues[id.flow as usize];
+        let is_midstream = &mut local.is_midstream[id.flow as usize];
         let batch = Batch {
             frames,
             options,
             continues: *continues,
+            is_midstream: *is_midstream,
         };
         let sent = match &mut stream.flows[id.flow as usize] {
             Some(Flow::Complete(flow)) => flow.send(ctx, &batch, &mut self.sinks),
@@ -80,6 +82,7 @@ impl OpenOverlay {
             None => Err(SendError::NoSource),
         }?;
         *continues = options.more && sent.n == frames.len();
+        *is_midstream = !options.last || sent.n < frames.len();
         if self.policy.is_signed {
             let count = u32::try_from(sent.n).unwrap_or(u32::MAX);
             self.signatures.frames.overdraw(ctx.now, count);

@@ -23,6 +23,8 @@ pub struct SinkStart {
     /// Sources and the last sequence number received on their flow 0. The sink continues after
     /// these, instead of following `since` and `last`.
     pub resume: Vec<(NodeId, u64)>,
+    /// Complete class: it counts as a gap if the first frame does not begin its stream.
+    pub whole: bool,
 }
 
 /// The moment from which a sink is owed frames. It may precede the start of this node.
@@ -59,6 +61,8 @@ pub(crate) struct Starts {
     any_source: Option<u64>,
     /// Source, flow number and last sequence number received, oldest entry first.
     positions: VecDeque<(NodeId, u8, u64)>,
+    /// See [`SinkStart::whole`].
+    pub(crate) whole: bool,
 }
 
 impl Starts {
@@ -68,6 +72,7 @@ impl Starts {
             default: FlowStart::Next,
             any_source: resume,
             positions: VecDeque::new(),
+            whole: false,
         }
     }
 
@@ -82,6 +87,7 @@ impl Starts {
                 last: start.last,
             },
             any_source: None,
+            whole: start.whole,
             positions: resume.map(|&(source, seq)| (source, 0, seq)).collect(),
         }
     }

@@ -206,6 +206,7 @@ fn sink_resumes_the_frames_of_a_replaced_source() {
     let mut net = net(Class::Complete, 64);
     net.feed(0..20, 8);
     let start = SinkStart {
+        whole: false,
         since: net.now,
         earlier: ms(0),
         last: 0,
@@ -225,6 +226,7 @@ fn sink_gets_no_frame_twice_after_its_overlay_was_reopened() {
         net.feed(0..10, 8);
         net.run_for(ms(1_000));
         let start = SinkStart {
+            whole: false,
             since: net.now,
             earlier: ms(0),
             last: 3,

@@ -1,9 +1,9 @@
 //! The directory of applications: verified specs and the root of each overlay.
 //!
-//! Anti-entropy replicates this state. Higher spec versions and higher-ranked root announcements
+//! Anti-entropy replicates this state. Specs and root announcements of a higher order
 //! replace lower ones, so two directories agree after they have exchanged digests.
 
-use opus_apps::{App, AppRef, SignedApp, SignedError, Spec, overlay_of};
+use opus_apps::{App, AppRef, Precedence, SignedApp, SignedError, Spec, overlay_of};
 use opus_core::{BoundedMap, OverlayId};
 use opus_model::{Class, audience::Audience, grant::Grant, utility::Curve};
 
@@ -11,6 +11,7 @@ use super::{
     eviction::{self, Claim, Contender, Evicted},
     local::LocalDirectory,
     names::Names,
+    refresh::Refreshes,
 };
 use crate::{
     command::Refusal,
@@ -29,6 +30,7 @@ pub(crate) struct Directory {
     charter: Option<AppRef>,
     names: Names,
     evicted: Evicted,
+    pub(crate) refreshes: Refreshes,
     /// Counts the changes of [`Directory::local`].
     revision: u64,
 }
@@ -43,6 +45,10 @@ pub(crate) struct KnownApp {
     pub(crate) utility: Option<Curve>,
     /// The strongest claim that local use has given it in this run.
     local_claim: Option<Claim>,
+    /// Whether this spec was deployed through this node, in this run.
+    is_deployed_here: bool,
+    /// Whether it has displaced such a spec of the same version.
+    pub(crate) has_overruled_own: bool,
 }
 
 /// Where an offered spec comes from.
@@ -89,6 +95,7 @@ impl Directory {
             charter,
             names: Names::default(),
             evicted: Evicted::default(),
+            refreshes: Refreshes::default(),
             revision: 0,
         }
     }
@@ -120,7 +127,7 @@ impl Directory {
         }
         let app = signed.verify(&self.network).map_err(Rejected::Bad)?;
         let overlay = app.overlay;
-        let replaced = self.replaces(&app)?;
+        let replaced = self.replaces(&app, origin)?;
         // Specs from peers skip this check, or nodes that saw different versions would diverge.
         if let (Origin::Local | Origin::DryRun, Some(old)) = (origin, &replaced) {
             let checked = old.spec.check_successor(&app.spec);
@@ -135,6 +142,10 @@ impl Directory {
         let earlier = self.apps.remove(&overlay);
         let requested = self.names.is_awaited(&app.app).then_some(Claim::Requested);
         self.names.on_arrival(&app.app);
+        let has_overruled_own = earlier.as_ref().is_some_and(|old| {
+            old.app.spec.version == app.spec.version
+                && (old.is_deployed_here || old.has_overruled_own)
+        });
         let known = KnownApp {
             app,
             utility: None,
@@ -142,6 +153,8 @@ impl Directory {
                 .as_ref()
                 .and_then(|it| it.local_claim)
                 .max(requested),
+            is_deployed_here: origin == Origin::Local,
+            has_overruled_own,
             root: earlier.and_then(|it| it.root),
         };
         self.apps
@@ -151,12 +164,18 @@ impl Directory {
     }
 
     /// Returns the version that `app` replaces, if any, or an error if `app` may not replace it.
-    fn replaces(&self, app: &App) -> Result<Option<Box<App>>, Rejected> {
+    fn replaces(&self, app: &App, origin: Origin) -> Result<Option<Box<App>>, Rejected> {
+        // A local deployment can still take the next version, so it never starts a tie.
+        let is_stale = |known: &App| match origin {
+            Origin::Local | Origin::DryRun => known.spec.version >= app.spec.version,
+            Origin::Running | Origin::Idle => known.precedence() >= app.precedence(),
+        };
+
         match self.apps.get(&app.overlay).map(|known| &known.app) {
             // Two applications share a 64-bit overlay id only by a deliberate collision. Keep the
             // first.
             Some(known) if known.app != app.app => Err(Rejected::Full),
-            Some(known) if known.spec.version >= app.spec.version => Err(Rejected::Stale {
+            Some(known) if is_stale(known) => Err(Rejected::Stale {
                 have: known.spec.version,
             }),
             Some(known) => Ok(Some(Box::new(known.clone()))),
@@ -399,6 +418,7 @@ impl Directory {
             .map(|(&overlay, known)| DigestEntry {
                 overlay,
                 version: known.app.spec.version,
+                tie: Some(known.app.precedence().tiebreak),
                 root: known.root.as_ref().map(RootAnnouncement::rank),
             })
             .collect();
@@ -409,7 +429,11 @@ impl Directory {
     pub(crate) fn outdated(&self, entries: &[DigestEntry]) -> Vec<OverlayId> {
         let is_newer = |entry: &&DigestEntry| {
             self.apps.get(&entry.overlay).is_none_or(|known| {
-                entry.version > known.app.spec.version
+                let offered = Precedence {
+                    version: entry.version,
+                    tiebreak: entry.tie.unwrap_or(0),
+                };
+                offered > known.app.precedence()
                     || entry.root > known.root.as_ref().map(RootAnnouncement::rank)
             })
         };

@@ -18,6 +18,13 @@ pub enum DirectoryCommand {
     Restore(LocalDirectory),
     /// Offers a signed spec that an earlier run stored. Unlike a deployment, it pins no name.
     RestoreSpec(Vec<u8>),
+    /// Asks a few peers for their spec of an application; see [`crate::Site::refresh_progress`].
+    Refresh {
+        /// A number that no other refresh has.
+        id: u64,
+        /// The application.
+        overlay: OverlayId,
+    },
 }
 
 /// What a node must store of its directory, besides the specs.

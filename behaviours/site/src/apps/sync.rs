@@ -8,7 +8,7 @@
 
 use opus_apps::{App, AppRef, SignedApp, SignedError, overlay_of};
 use opus_core::{NodeId, Offence, OverlayId, Time};
-use rand::RngExt;
+use rand::{RngExt, seq::SliceRandom};
 use serde_bytes::ByteBuf;
 
 use super::{
@@ -22,6 +22,9 @@ use crate::{
     timer::{Timer, jitter},
     wire::{DigestEntry, Message, RootAnnouncement},
 };
+
+/// Peers that a refresh asks. Some may be outdated or dead.
+const REFRESH_PEERS: usize = 4;
 
 /// The effects of a new spec version on this node's part in the application.
 #[derive(Clone, Copy, Debug)]
@@ -78,13 +81,18 @@ fn confirm_dry_run(ctx: &mut Ctx, id: u64, signed: &[u8]) {
 }
 
 /// Handles a local request to the directory. Returns the change if it brings a new spec.
-pub(crate) fn on_command(ctx: &mut Ctx, command: DirectoryCommand) -> Option<SpecChange> {
+pub(crate) fn on_command(
+    ctx: &mut Ctx,
+    now: Time,
+    command: DirectoryCommand,
+) -> Option<SpecChange> {
     match command {
         DirectoryCommand::Use(app) => use_name(ctx, &app),
         DirectoryCommand::Pin(app) => {
             ctx.directory.pin(&app);
             use_name(ctx, &app);
         }
+        DirectoryCommand::Refresh { id, overlay } => refresh(ctx, now, id, overlay),
         DirectoryCommand::Forget(name) => ctx.directory.forget(&name),
         DirectoryCommand::Restore(local) => ctx.directory.restore(&local),
         DirectoryCommand::RestoreSpec(signed) => {
@@ -96,6 +104,24 @@ pub(crate) fn on_command(ctx: &mut Ctx, command: DirectoryCommand) -> Option<Spe
         }
     }
     None
+}
+
+fn refresh(ctx: &mut Ctx, now: Time, id: u64, overlay: OverlayId) {
+    // Changes reach public nodes first.
+    let mut peers = ctx.peers();
+    peers.shuffle(&mut ctx.rng);
+    peers.sort_by_key(|&peer| !ctx.is_helper(peer));
+
+    for peer in peers.into_iter().take(REFRESH_PEERS) {
+        ctx.directory.refreshes.on_request(now, id, peer);
+        ctx.send_bulk(
+            peer,
+            Message::Pull {
+                items: vec![overlay],
+                after: Some(OverlayId(u64::MAX)),
+            },
+        );
+    }
 }
 
 /// Records a local use of `app`. If a full directory may have refused its spec, pulls it again.
@@ -203,7 +229,17 @@ pub(crate) fn on_timer(ctx: &mut Ctx, now: Time) {
     ctx.timers.set(Timer::Sync, now + interval);
 }
 
-pub(crate) fn on_digest(ctx: &mut Ctx, from: NodeId, entries: &[DigestEntry], more: bool) {
+pub(crate) fn on_digest(
+    ctx: &mut Ctx,
+    now: Time,
+    from: NodeId,
+    entries: &[DigestEntry],
+    more: bool,
+) {
+    if entries.is_empty() {
+        ctx.directory.refreshes.on_reply(now, from);
+    }
+
     let items = ctx.directory.outdated(entries);
     let after = entries.last().map(|entry| entry.overlay).filter(|_| more);
     if !items.is_empty() || after.is_some() {

@@ -112,6 +112,7 @@ impl Site {
                 since: now,
                 earlier: options.since,
                 last: options.last,
+                whole: options.whole,
                 resume: options
                     .resume
                     .into_iter()

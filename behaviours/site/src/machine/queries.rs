@@ -46,6 +46,20 @@ impl Site {
         self.ctx.directory.revision()
     }
 
+    /// Returns the state of a [`crate::DirectoryCommand::Refresh`].
+    pub fn refresh_progress(&self, id: u64) -> crate::RefreshProgress {
+        self.ctx.directory.refreshes.progress(id)
+    }
+
+    /// Returns the specs that have displaced one of the same version that was deployed here.
+    pub fn overruling_specs(&self) -> impl Iterator<Item = &opus_apps::App> {
+        self.ctx
+            .directory
+            .iter()
+            .filter(|known| known.has_overruled_own)
+            .map(|known| &known.app)
+    }
+
     /// Returns the spec in force for `overlay`.
     pub fn spec(&self, overlay: OverlayId) -> Option<&Spec> {
         self.ctx.directory.spec(overlay)

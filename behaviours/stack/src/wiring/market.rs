@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use opus_apps::Spec;
+use opus_apps::{App, Precedence, Spec};
 use opus_core::{NodeId, OverlayId};
 use opus_dicast::{Dicast, cluster::View};
 use opus_market::cell::{AppTerms, Command, HierarchyPosition, HubRole, Trader};
@@ -74,16 +74,16 @@ impl Grants<'_> {
 pub(super) struct AppTracker {
     /// The spec version last reported, and whether its grant had expired. Bounded by the site
     /// manager's directory.
-    reported: BTreeMap<OverlayId, (u64, bool)>,
+    reported: BTreeMap<OverlayId, (Precedence, bool)>,
 }
 
 impl AppTracker {
     /// The commands for applications that were added, changed or removed since the last call.
     pub(super) fn poll(&mut self, site: &Site, grants: &Grants<'_>) -> Vec<MachineCommand> {
-        let version = |spec: &Spec| (spec.version, grants.has_expired(spec));
+        let version = |app: &App| (app.precedence(), grants.has_expired(&app.spec));
         let active = site.apps().filter(|row| !row.app.spec.retired);
         let versions: BTreeMap<_, _> = active
-            .map(|row| (row.app.overlay, version(&row.app.spec)))
+            .map(|row| (row.app.overlay, version(row.app)))
             .collect();
         if versions == self.reported {
             return Vec::new();

@@ -1,13 +1,14 @@
 //! Runs one request in an instance of its own, within limits of time.
 
-use std::{future::poll_fn, io, pin::pin, sync::Arc, task::Poll, time::Duration};
+use std::{future::poll_fn, io, pin::pin, task::Poll, time::Duration};
 
-use futures::{StreamExt as _, stream};
+use bytes::Bytes;
+use futures::{FutureExt as _, StreamExt as _, stream};
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
-use hyper::{Request, Response, StatusCode};
+use hyper::{Request, Response, StatusCode, body::Frame};
 use opus_web::{Body, DrainedBody, Handler, log, plain};
 use tokio::{
-    sync::{Semaphore, oneshot, watch},
+    sync::{oneshot, watch},
     task::{JoinHandle, yield_now},
     time::{sleep, timeout},
 };
@@ -19,7 +20,8 @@ use wasmtime_wasi_http::{
 };
 
 use super::{
-    memory::{MemoryAccount, MemoryPools},
+    instances::{Instances, VisitorShare},
+    memory::{GrowthTurn, MemoryAccount, MemoryPools},
     outgoing::Services,
     output::GuestOutput,
 };
@@ -40,13 +42,14 @@ const RESOURCES_MAX: usize = 100_000;
 
 /// Maximum bytes that one call makes the host allocate.
 const CALL_BYTES_MAX: usize = 8 << 20;
+const SLICE_BYTES: usize = 64 << 10;
 
 pub(super) struct LoadedComponent {
     pub(super) proxy: ProxyPre<InstanceState>,
     pub(super) env: Vec<(String, String)>,
     /// Permits of `instances` that one instance takes.
     pub(super) weight: u32,
-    pub(super) instances: Arc<Semaphore>,
+    pub(super) instances: Instances,
     pub(super) memory: MemoryPools,
     pub(super) services: Services,
 }
@@ -66,8 +69,10 @@ impl LoadedComponent {
         request: Request<DrainedBody>,
         label: &str,
     ) -> Result<Response<Body>, StatusCode> {
-        let permit = Arc::clone(&self.instances).acquire_many_owned(self.weight);
-        let Ok(permit) = timeout(RESPONSE_WAIT_MAX, permit).await else {
+        let share = self.instances.share_of(request.extensions().get().copied());
+        let place = share.enter();
+        let permit = place.during(self.instances.acquire(&share, self.weight).map(Ok));
+        let Ok(Ok(permit)) = timeout(RESPONSE_WAIT_MAX, permit).await else {
             log(format!("opus: {label} failed: all instances are busy"));
             return Err(StatusCode::SERVICE_UNAVAILABLE);
         };
@@ -75,10 +80,11 @@ impl LoadedComponent {
             Some(scheme) if scheme == "https" => Scheme::Https,
             _ => Scheme::Http,
         };
-        let (progress, patience) = watch::channel(RESPONSE_WAIT_MAX);
+        let (progress, mut patience) = watch::channel(RESPONSE_WAIT_MAX);
         let upload = progress.clone();
         let request = request.map(|body| body.inspect_frame(move |_| upload.send_modify(|_| ())));
-        let mut store = self.store();
+        let mut store = self.store(share);
+        let turn = store.data().memory.turn();
         let (sender, response) = oneshot::channel();
         let request = store
             .data_mut()
@@ -95,7 +101,14 @@ impl LoadedComponent {
         let task_label = label.to_owned();
         let task = tokio::spawn(async move {
             let _permit = permit;
-            let result = supervise(call, patience).await;
+            let served = async {
+                supervise(call, patience.clone(), turn).await?;
+                // Up to 2 MiB of its body may still wait for a slow client.
+                while patience.changed().await.is_ok() {}
+                Result::<()>::Ok(())
+            };
+            let result = place.during(Box::pin(served).map(Ok)).await;
+            let result = result.unwrap_or_else(|displaced| Err(displaced.into()));
             if let Err(error) = &result {
                 log(format!("opus: {task_label} failed: {}", error.root_cause()));
             }
@@ -105,6 +118,7 @@ impl LoadedComponent {
             Ok(Ok(response)) => return Ok(response.map(|body| watched(body, progress, task))),
             Ok(Err(code)) => log(format!("opus: {label} failed: it returned {code}")),
             Err(_) => {
+                drop(progress);
                 if task.await.unwrap_or(true) {
                     log(format!("opus: {label} failed: it set no response"));
                 }
@@ -113,7 +127,7 @@ impl LoadedComponent {
         Err(StatusCode::INTERNAL_SERVER_ERROR)
     }
 
-    fn store(&self) -> Store<InstanceState> {
+    fn store(&self, share: VisitorShare) -> Store<InstanceState> {
         // A new context has no directories, and denies sockets and name lookups.
         let mut wasi = WasiCtx::builder();
         wasi.envs(&self.env).max_random_size(CALL_BYTES_MAX as u64);
@@ -123,7 +137,7 @@ impl LoadedComponent {
             wasi: wasi.build(),
             http: WasiHttpCtx::new(),
             table: ResourceTable::new(),
-            memory: self.memory.account(),
+            memory: self.memory.account(share),
             services: self.services.clone(),
         };
         state.table.set_max_capacity(RESOURCES_MAX);
@@ -142,6 +156,7 @@ impl LoadedComponent {
 async fn supervise(
     call: impl Future<Output = Result<()>>,
     mut patience: watch::Receiver<Duration>,
+    turn: GrowthTurn,
 ) -> Result<()> {
     let mut call = pin!(call);
     let mut used = Duration::ZERO;
@@ -154,11 +169,13 @@ async fn supervise(
         used += cpu_time().saturating_sub(before);
         poll
     });
+    let mut turn = pin!(turn.pass_on_when_unused());
     loop {
         let limit = *patience.borrow_and_update();
         tokio::select! {
             biased;
             result = &mut metered => return result,
+            never = &mut turn => match never {},
             Ok(()) = patience.changed() => {}
             () = sleep(limit) => bail!("timeout: it sent nothing for {limit:?}"),
         }
@@ -169,16 +186,27 @@ async fn supervise(
 /// library ends the body of a dropped instance as if it were complete.
 fn watched(body: WasiBody, progress: watch::Sender<Duration>, task: JoinHandle<bool>) -> Body {
     progress.send_replace(PAUSE_MAX);
-    let body = body.inspect_frame(move |_| progress.send_modify(|_| ()));
     let failure = stream::once(async {
         // There is one thread, so a task that dropped its instance has also finished.
         let has_failed = task.is_finished() && !task.await.unwrap_or(false);
         has_failed.then(|| Err(io::Error::other("the instance failed")))
     });
-    let frames = BodyStream::new(body.map_err(io::Error::other));
+    let frames = BodyStream::new(body.map_err(io::Error::other))
+        .flat_map(|frame| stream::iter(slices(frame)))
+        .inspect(move |_| progress.send_modify(|_| ()));
     Body::new(StreamBody::new(
         frames.chain(failure.flat_map(stream::iter)),
     ))
+}
+
+/// Splits a frame, because hyper takes one of any size even if its client reads nothing.
+fn slices(frame: io::Result<Frame<Bytes>>) -> Vec<io::Result<Frame<Bytes>>> {
+    let Some(data) = frame.as_ref().ok().and_then(Frame::data_ref) else {
+        return vec![frame];
+    };
+    data.chunks(SLICE_BYTES)
+        .map(|slice| Ok(Frame::data(data.slice_ref(slice))))
+        .collect()
 }
 
 /// The host's side of an instance.

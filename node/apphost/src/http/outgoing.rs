@@ -12,6 +12,8 @@ use wasmtime_wasi_http::{Error, RequestOptions, Result, WasiBody, WasiHttpHooks}
 
 /// Maximum concurrent requests of all instances. Further ones wait.
 const REQUESTS_MAX: usize = 64;
+/// Maximum headers of a response, as at a gateway.
+const HEADERS_MAX: usize = 1_024;
 
 type Pending<T> = Box<dyn Future<Output = Result<T>> + Send>;
 
@@ -50,7 +52,10 @@ impl Services {
         })?;
         let path = request.uri().path_and_query().cloned();
         *request.uri_mut() = path.map(Uri::from).unwrap_or_default();
-        let (mut sender, connection) = http1::handshake(TokioIo::new(tunnel)).await?;
+        let (mut sender, connection) = http1::Builder::new()
+            .max_headers(HEADERS_MAX)
+            .handshake(TokioIo::new(tunnel))
+            .await?;
         // Dropping this handle ends the task.
         let connection = wasmtime_wasi::runtime::spawn(async move {
             let _permit = permit;
@@ -78,11 +83,6 @@ impl WasiHttpHooks for Services {
         let limit = options.and_then(|options| options.first_byte_timeout);
         let sent = timeout(limit.unwrap_or(Duration::MAX), self.clone().send(request));
         Box::new(async { sent.await.unwrap_or(Err(Error::ConnectionReadTimeout)) })
-    }
-
-    /// The default of 1 MiB would let a few slow clients fill the slot.
-    fn p2_outgoing_body_chunk_size(&mut self) -> usize {
-        64 << 10
     }
 }
 

@@ -84,6 +84,15 @@ impl fmt::Display for Gate {
     }
 }
 
+impl GateUrl {
+    /// Whether the host means the visitor's own machine (RFC 6761, 6.3).
+    pub fn is_local(&self) -> bool {
+        self.host.rsplit('.').next() == Some("localhost")
+            || self.host == "localhost.localdomain"
+            || self.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    }
+}
+
 impl FromStr for GateUrl {
     type Err = String;
 
@@ -150,5 +159,23 @@ mod tests {
         for text in wrong.split(' ') {
             assert!(normal(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn only_loopback_hosts_are_local() {
+        let is_local = |host| {
+            format!("http://{host}:8000")
+                .parse::<GateUrl>()
+                .unwrap()
+                .is_local()
+        };
+        assert_eq!(
+            ["LocalHost.", "wiki.localhost", "127.0.0.2"].map(is_local),
+            [true; 3]
+        );
+        assert_eq!(
+            ["localhost.example", "mylocalhost", "10.0.0.1"].map(is_local),
+            [false; 3]
+        );
     }
 }

@@ -1,4 +1,10 @@
 //! The boot count, which keeps sequence numbers increasing across restarts.
+//!
+//! Other nodes ignore frames and roles with a count below one that they remember, and a restored
+//! disk has such a count. So the count also advances with the clock, by one each minute. Quick
+//! restarts outrun the clock, so it jumps further if its file turns out to be a copy.
+
+use opus_keys::sys;
 
 use super::{FileKind, Loaded, StateDir, StateError};
 
@@ -9,12 +15,23 @@ const KIND: FileKind = FileKind {
     bytes_max: 4,
 };
 
+/// A [`Stamp`]: three numbers of 64 bits, little-endian. Released nodes ignore the file.
+const STAMP: FileKind = FileKind {
+    name: "boots-stamp",
+    tag: *b"BTST",
+    version: 1,
+    bytes_max: 24,
+};
+/// The most starts by which a lost count may have been ahead of the clock.
+const LEAD_MAX: u64 = 2_000;
+const STARTS_PER_S_MAX: u64 = 3;
+
 /// Sequence numbers are `boots << 40 | n`, which leaves 24 bits: one boot per second for half a
 /// year.
 pub const BOOTS_MAX: u32 = (1 << 24) - 1;
 
 /// 2026-01-01 in Unix minutes. A lost count restarts at the minutes since then. No node sustains
-/// more than one boot per minute, so this exceeds any lost count until 2057.
+/// more than one boot per minute, so this exceeds any lost count until 2055.
 const EPOCH_MINUTES: u64 = 29_453_760;
 
 /// The boot count of this start.
@@ -24,12 +41,24 @@ pub struct Boots {
     pub count: u32,
     /// Whether the count was lost and derived from the clock.
     pub lost: bool,
+    /// Whether the count comes from a copy of the data directory, which may be outdated.
+    pub is_copied: bool,
+}
+
+/// The circumstances in which the count was stored.
+#[derive(Clone, Copy)]
+struct Stamp {
+    /// The Unix minute at which the clock's count was 0.
+    origin_minutes: u64,
+    unix_s: u64,
+    /// See [`sys::file_identity`].
+    file: u64,
 }
 
 /// Increments and stores the boot count.
 ///
 /// `fresh`: the identity was just created, so no count exists yet. `unix_s`: the system time in
-/// seconds, used only if the count is lost.
+/// seconds.
 ///
 /// Errors: [`StateError`] if the count cannot be stored; the start is not counted.
 pub fn next_boot(dir: &StateDir, fresh: bool, unix_s: u64) -> Result<Boots, StateError> {
@@ -43,18 +72,75 @@ pub fn next_boot(dir: &StateDir, fresh: bool, unix_s: u64) -> Result<Boots, Stat
         // The previous copy is outdated, so it could repeat a count.
         Loaded::Absent | Loaded::Recovered { .. } | Loaded::Newer(_) => None,
     };
-    let lost = known.is_none();
-    let before = known.unwrap_or_else(|| from_clock(unix_s));
-    let count = before.saturating_add(1).min(BOOTS_MAX);
+
+    let stamp = Stamp::load(dir);
+    let is_copied = stamp.is_some_and(|stamp| Some(stamp.file) != file_identity(dir));
+    let (origin_minutes, lead) = match stamp {
+        // Only so many starts can have followed the copy.
+        Some(stamp) if is_copied => (
+            stamp.origin_minutes,
+            ((unix_s.abs_diff(stamp.unix_s).min(LEAD_MAX) + 1) * STARTS_PER_S_MAX).min(LEAD_MAX),
+        ),
+        Some(stamp) => (stamp.origin_minutes, 0),
+        None if fresh => ((unix_s / 60).max(EPOCH_MINUTES), 0),
+        None => (EPOCH_MINUTES, LEAD_MAX),
+    };
+    let before = known.map_or_else(|| from_clock(unix_s, EPOCH_MINUTES) + LEAD_MAX, u64::from);
+    let count = before.max(from_clock(unix_s, origin_minutes)) + lead + 1;
+    let count = u32::try_from(count).unwrap_or(BOOTS_MAX).min(BOOTS_MAX);
+
     if !newer {
         dir.save(&KIND, &count.to_le_bytes())?;
+        let origin_minutes = known.map_or(EPOCH_MINUTES, |_| origin_minutes);
+        Stamp {
+            origin_minutes,
+            unix_s,
+            file: file_identity(dir).unwrap_or(0),
+        }
+        .save(dir);
     }
-    Ok(Boots { count, lost })
+    Ok(Boots {
+        count,
+        lost: known.is_none(),
+        is_copied: is_copied && known.is_some(),
+    })
 }
 
-fn from_clock(unix_s: u64) -> u32 {
-    let minutes = (unix_s / 60).saturating_sub(EPOCH_MINUTES);
-    u32::try_from(minutes).unwrap_or(BOOTS_MAX)
+impl Stamp {
+    fn load(dir: &StateDir) -> Option<Self> {
+        let Ok(Loaded::Good(payload)) = dir.load(&STAMP) else {
+            return None;
+        };
+        let numbers: [[u8; 8]; 3] = payload.as_chunks().0.try_into().ok()?;
+        let [origin_minutes, unix_s, file] = numbers.map(u64::from_le_bytes);
+        Some(Self {
+            origin_minutes,
+            unix_s,
+            file,
+        })
+    }
+
+    /// A failure only makes the next count jump.
+    fn save(self, dir: &StateDir) {
+        let numbers = [self.origin_minutes, self.unix_s, self.file].map(u64::to_le_bytes);
+        drop(dir.replace(STAMP.name, &STAMP.seal(numbers.as_flattened())));
+    }
+}
+
+fn file_identity(dir: &StateDir) -> Option<u64> {
+    Some(sys::file_identity(
+        &dir.path().join(KIND.name).metadata().ok()?,
+    ))
+}
+
+/// A clock in the far future counts as unset, because it would use up all counts.
+fn from_clock(unix_s: u64, origin_minutes: u64) -> u64 {
+    let minutes = (unix_s / 60).saturating_sub(origin_minutes);
+    if minutes < u64::from(BOOTS_MAX / 16 * 15) {
+        minutes
+    } else {
+        0
+    }
 }
 
 #[cfg(test)]
@@ -104,8 +190,48 @@ mod tests {
     }
 
     #[test]
-    fn extreme_clock_values_are_clamped() {
-        assert_eq!(from_clock(0), 0);
-        assert_eq!(from_clock(u64::MAX), BOOTS_MAX);
+    fn extreme_clock_values_are_ignored() {
+        assert_eq!(
+            [0, u64::MAX].map(|unix_s| from_clock(unix_s, EPOCH_MINUTES)),
+            [0, 0]
+        );
+    }
+
+    #[test]
+    fn restored_copy_counts_beyond_the_starts_that_followed_it() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = StateDir::open(temp.path()).unwrap();
+        let mut latest = count(&dir, true);
+        let backup = [KIND, STAMP]
+            .map(|kind| temp.path().join(kind.name))
+            .map(|path| (fs::read(&path).unwrap(), path));
+
+        for restored_s in [20, 40, 86_400] {
+            for before_s in (1..10).rev() {
+                latest = next_boot(&dir, false, NOW_S + restored_s - before_s)
+                    .unwrap()
+                    .count;
+            }
+            // Inodes are reused, and their times advance only with the kernel's tick.
+            #[expect(clippy::disallowed_methods, reason = "the kernel's clock must advance")]
+            std::thread::sleep(std::time::Duration::from_millis(20));
+            for (bytes, path) in &backup {
+                fs::write(path, bytes).unwrap();
+            }
+
+            let boots = next_boot(&dir, false, NOW_S + restored_s).unwrap();
+            assert!(
+                boots.is_copied && boots.count > latest,
+                "{boots:?} after {latest}"
+            );
+        }
+    }
+
+    #[test]
+    fn snapshot_of_the_disk_counts_on_from_the_clock() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = StateDir::open(temp.path()).unwrap();
+        count(&dir, true);
+        assert_eq!(next_boot(&dir, false, NOW_S + 3_600).unwrap().count, 61);
     }
 }

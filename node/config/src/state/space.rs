@@ -31,6 +31,8 @@ pub(super) const BLOCK_BYTES: u64 = 4 << 10;
 /// Name of the reserve in the data directory.
 const RESERVE_FILE: &str = "reserve";
 
+/// Empty files next to the reserve, which hold inodes for essential writes.
+const RESERVE_INODES: usize = 4;
 /// Largest reserve. 1 MiB holds about 2,000 specs of typical size.
 const RESERVE_BYTES_MAX: u64 = 1 << 20;
 
@@ -128,6 +130,7 @@ impl Space {
             files.extend(running.filter_map(|path| Some((size(&path.metadata().ok()?), path))));
             self.delete(&mut account, files, 0);
         }
+        self.reserve_inodes();
         let room = limit_bytes.saturating_sub(account.committed());
         if self.grow_reserve(target, room) {
             self.scan(&mut account);
@@ -186,6 +189,13 @@ impl Space {
     /// Returns up to `bytes` of the reserve to a full disk. `false`: `priority` has none left.
     pub(super) fn release(&self, bytes: u64, priority: Priority) -> bool {
         let _account = self.account();
+        if sys::free_inodes(&self.root) == Some(0) {
+            return priority == Priority::Vital
+                && self
+                    .inode_holders()
+                    .any(|path| fs::remove_file(path).is_ok());
+        }
+
         let bytes = bytes.next_multiple_of(BLOCK_BYTES);
         self.shrink_reserve(bytes, priority.reserve_floor()) > 0
     }
@@ -260,6 +270,17 @@ impl Space {
     fn publish(&self, account: &Account) {
         let used = account.node_bytes.saturating_add(account.component_bytes);
         self.used_bytes.store(used, Ordering::Relaxed);
+    }
+
+    fn inode_holders(&self) -> impl Iterator<Item = PathBuf> {
+        (1..=RESERVE_INODES).map(|number| self.root.join(format!("{RESERVE_FILE}.{number}")))
+    }
+
+    fn reserve_inodes(&self) {
+        for path in self.inode_holders().filter(|path| !path.exists()) {
+            // The next call tries again.
+            drop(sys::private_file().open(path));
+        }
     }
 
     fn reserve_bytes(&self) -> u64 {

@@ -13,6 +13,7 @@ use crate::{
         Shares, TunnelOpen, TunnelOpened, TunnelPermit,
         frame::Named,
         network::{NetworkUpdate, NetworkView},
+        refresh::{AppRefresh, REFRESH_FEATURE},
         relay::RelayStatus,
         survey::{NodePing, OverlayTree, Pinged},
     },
@@ -84,6 +85,26 @@ impl Client {
     /// Measures the path to another node. Fails with `deadline` if that node does not reply.
     pub async fn ping(&self, params: &NodePing) -> Result<Pinged, CallError> {
         self.call_added(AddedMethod::NodePing, params).await
+    }
+
+    /// Returns once the node has compared its spec of `app`, a full name, with those of its peers.
+    /// Call it before signing a version. A node without the feature only gets a second to start.
+    ///
+    /// Errors: `unavailable` while the node reaches none of its network.
+    pub async fn refresh(&self, app: &str) -> Result<(), CallError> {
+        if self.has_feature(REFRESH_FEATURE) {
+            let params = AppRefresh {
+                app: app.to_owned(),
+            };
+            let Empty {} = self.call_added(AddedMethod::AppRefresh, &params).await?;
+        } else {
+            let age_ms = self.call(&crate::message::NodeStatus {}).await?.uptime_ms;
+            tokio::time::sleep(std::time::Duration::from_millis(
+                1_000_u64.saturating_sub(age_ms),
+            ))
+            .await;
+        }
+        Ok(())
     }
 
     /// Calls `node.relay`.

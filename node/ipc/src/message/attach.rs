@@ -81,6 +81,11 @@ pub struct AttachParams {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(deserialize_with = "flag")]
     pub notices: bool,
+    /// In a complete application, a receiver's first frame has [`Frame::LOST`](super::Frame::LOST)
+    /// unless it begins its stream. This needs current nodes at both ends.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "flag")]
+    pub whole: bool,
     /// Feature `gaps`: a returning sender resends all its frames of flow 0 after this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<After>,
@@ -133,6 +138,7 @@ impl AttachParams {
             capacity: None,
             url: None,
             notices: false,
+            whole: false,
             after: None,
             hosts: Vec::new(),
             proxy_protocol: false,

@@ -13,6 +13,7 @@ use crate::{
         Reported, ResolveParams, Resolved, RouteList, SendParams, Sent, ShareKeep, ShareLine,
         ShareStop, Shares, TunnelForward, TunnelOpen, TunnelPermit,
         network::{NetworkUpdate, NetworkView},
+        refresh::AppRefresh,
         relay::RelayStatus,
         survey::{NodePing, OverlayTree, Pinged},
     },
@@ -110,6 +111,7 @@ impl Extended {
             Self::ContentWant(params, _) => Some(&params.app),
             Self::ContentReport(params, _) => Some(&params.app),
             Self::ContentShow(params, _) => params.app.as_deref(),
+            Self::AppRefresh(params, _) => Some(&params.app),
             Self::OverlayTree(params, _) => Some(&params.app),
             Self::FramesSend(..)
             | Self::MembershipWatch(..)

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fs, io, path::PathBuf, time::Duration};
 
 use bytes::Bytes;
-use opus_apps::{ContentKind, Release};
+use opus_apps::{ContentKind, Precedence, Release};
 use opus_content::PieceDir;
 use opus_core::Time;
 use opus_fetch::{
@@ -13,6 +13,10 @@ use opus_fetch::{
 };
 use opus_ipc::message::ContentReport;
 
+use super::{
+    durable::DurableReleases,
+    upload::{PendingUpload, UPLOAD_TIME},
+};
 use crate::{
     hosting::{Held, RunState},
     page::words::Unit,
@@ -23,8 +27,6 @@ use crate::{
 const CACHE_TIME: Duration = Duration::from_secs(300);
 /// A copy that the node must not hold stays this long, while its replica stops.
 const STOP_TIME: Duration = Duration::from_secs(1);
-/// Uploaded pieces wait this long for their spec.
-const UPLOAD_TIME: Duration = Duration::from_secs(60);
 /// Delay before the next attempt after a problem with the disk or the manifest.
 const RETRY_TIME: Duration = Duration::from_secs(15);
 /// The period of a replica's rates. It counts as stopped after this time without a report.
@@ -42,15 +44,16 @@ pub(super) struct LocalCopy {
     /// Room for the rest of the current release.
     pub(super) promised_bytes: u64,
     /// The version of the spec at the last poll.
-    version: u64,
+    version: Precedence,
     /// What the machine's inventory lists.
     listed: Option<ListedPart>,
     choice: ReleaseChoice<Release>,
+    durable: DurableReleases,
     /// The releases that the last sweep has kept, and the one that was in service.
-    swept: Option<[Option<Digest>; 3]>,
+    swept: Option<Vec<Option<Digest>>>,
     problem: Option<(Time, String)>,
     kept_until: Time,
-    upload_until: Time,
+    upload: PendingUpload,
     watched_until: Time,
     /// The replica's totals at the start of the last period and of the current one.
     samples: [(Time, ContentReport); 2],
@@ -68,15 +71,16 @@ impl LocalCopy {
         Self {
             is_uploaded: dir.path().join(UPLOADED_FILE).exists(),
             used_bytes: dir.measure(),
+            durable: DurableReleases::open(&dir),
             dir,
             promised_bytes: 0,
-            version: 0,
+            version: Precedence::default(),
             listed: None,
             choice: ReleaseChoice::NONE,
             swept: None,
             problem: None,
             kept_until: now + UPLOAD_TIME,
-            upload_until: now,
+            upload: PendingUpload::default(),
             watched_until: now,
             samples: Default::default(),
         }
@@ -86,10 +90,11 @@ impl LocalCopy {
     pub(super) fn put(&mut self, now: Time, pieces: &[Bytes], room: u64) -> io::Result<()> {
         let limit = self.used_bytes.saturating_add(room);
         // After an error, the next poll deletes the upload.
-        self.upload_until = now;
+        let mut upload = std::mem::take(&mut self.upload);
         self.swept = None;
-        for piece in pieces {
-            if self.read(&Digest::of(piece)).is_none() {
+        let digests: Vec<_> = pieces.iter().map(|piece| Digest::of(piece)).collect();
+        for (piece, digest) in pieces.iter().zip(&digests) {
+            if self.read(digest).is_none() {
                 if self.used_bytes + PieceDir::room_for(piece.len() as u64) > limit {
                     self.kept_until = now;
                     let cause = "limits.disk is reached, or the disk is full";
@@ -102,7 +107,8 @@ impl LocalCopy {
         fs::write(self.dir.path().join(UPLOADED_FILE), [])?;
         self.is_uploaded = true;
         self.used_bytes = self.used_bytes.max(1);
-        self.upload_until = now + UPLOAD_TIME;
+        upload.add(now, digests);
+        self.upload = upload;
         Ok(())
     }
 
@@ -140,7 +146,7 @@ impl LocalCopy {
 
     /// Deletes the files if their time is over. Returns whether any are left.
     pub(super) fn expire(&mut self, now: Time) -> bool {
-        if self.used_bytes > 0 && now >= self.kept_until.max(self.upload_until) {
+        if self.used_bytes > 0 && now >= self.kept_until.max(self.upload.until) {
             self.delete();
         }
         self.used_bytes > 0
@@ -156,8 +162,11 @@ impl LocalCopy {
     ) -> Option<Vec<(Piece, bool)>> {
         let is_new = std::mem::replace(&mut self.version, app.version) != app.version;
         let is_needed = app.duty.is_some_and(|it| it < HolderDuty::Spare);
-        if is_new && (self.listed.is_some() || app.terms.duty == HolderDuty::Origin) {
-            self.upload_until = now;
+        if is_new
+            && now < self.upload.until
+            && (self.listed.is_some() || app.terms.duty == HolderDuty::Origin)
+        {
+            self.claim_upload(now, app);
         }
         // The machine learns of a new origin only with this poll.
         if is_needed || app.terms.duty == HolderDuty::Origin {
@@ -169,6 +178,9 @@ impl LocalCopy {
             self.choice.pause();
         }
         let current = app.content.current;
+        if is_new {
+            self.choose_listed(app);
+        }
         self.choice
             .on_result(now, current, run.result(app.terms.manifest));
         self.problem.take_if(|it| is_new || it.0 <= now);
@@ -180,7 +192,7 @@ impl LocalCopy {
         let is_due = match self.listed {
             Some(ListedPart::Manifest) if app.is_complete => true,
             // The owner may have uploaded what was missing.
-            Some(_) => !app.is_complete && now < self.upload_until,
+            Some(_) => !app.is_complete && now < self.upload.until,
             None => is_needed && self.problem.is_none(),
         };
         if is_due {
@@ -192,6 +204,9 @@ impl LocalCopy {
         let is_complete = inventory
             .as_ref()
             .map_or(app.is_complete, |all| all.iter().all(|it| it.1));
+        if is_complete && self.listed == Some(ListedPart::Files) && self.problem.is_none() {
+            self.secure(now, app, run);
+        }
         let is_listed = self.listed == Some(ListedPart::Files) && self.problem.is_none();
         if is_listed {
             self.sweep(now, app, run);
@@ -222,12 +237,41 @@ impl LocalCopy {
         })
     }
 
+    fn claim_upload(&mut self, now: Time, app: &HostedApp) {
+        let listed = self
+            .dir
+            .inventory(app.terms.manifest)
+            .into_iter()
+            .flat_map(|stored| stored.pieces);
+        self.upload
+            .claim(now, listed.map(|(piece, _)| piece.digest));
+    }
+
+    /// Puts the whole current release on disk, before it counts as a copy.
+    fn secure(&mut self, now: Time, app: &HostedApp, run: &RunState) {
+        let current = app.content.current;
+        let works = current.kind == ContentKind::Site || run.serving == Some(app.terms.manifest);
+        if let Err(error) = self.durable.secure(&self.dir, current, works) {
+            self.fail(now, format!("cannot write to its disk: {error}"));
+        }
+    }
+
     fn fall_back(&mut self, app: &HostedApp) {
-        self.choice.fall_back(|| {
-            let previous = app.content.previous?;
-            let stored = self.dir.inventory(Digest(previous.manifest)).ok()?;
-            (stored.missing_bytes() == 0).then_some(previous)
-        });
+        self.choice
+            .fall_back(|| self.durable.fallback(&self.dir, &app.content));
+    }
+
+    /// Leaves a release that the spec does not list, such as the loser of simultaneous updates.
+    fn choose_listed(&mut self, app: &HostedApp) {
+        let mut listed = app.content.fallbacks().chain([app.content.current]);
+        if self
+            .choice
+            .chosen()
+            .is_some_and(|chosen| listed.all(|release| release != chosen))
+            && let Some(release) = self.durable.fallback(&self.dir, &app.content)
+        {
+            self.choice.replace(release);
+        }
     }
 
     /// Lists the pieces of the current release, and sets room aside for the missing ones.
@@ -259,6 +303,17 @@ impl LocalCopy {
                 needed += COMPILED_FACTOR * release.bytes;
             }
         }
+        let missing = inventory
+            .pieces
+            .iter()
+            .filter(|(_, is_stored)| !is_stored)
+            .count();
+        if missing > 0 {
+            self.dir
+                .check_inodes(missing)
+                .map_err(|error| error.to_string())?;
+        }
+
         let free = limit.saturating_sub(self.used_bytes);
         *room = free
             .checked_sub(needed)
@@ -275,8 +330,16 @@ impl LocalCopy {
     /// Deletes old releases. Measures again when one enters service, which may add machine code.
     fn sweep(&mut self, now: Time, app: &HostedApp, run: &RunState) {
         let previous = app.content.previous.map(|it| Digest(it.manifest));
-        let kept = [Some(app.terms.manifest), previous, run.serving];
-        if now >= self.upload_until && self.swept.replace(kept) != Some(kept) {
+        let chosen = self.choice.chosen().map(|release| Digest(release.manifest));
+        let kept = vec![
+            Some(app.terms.manifest),
+            previous,
+            run.serving,
+            chosen,
+            self.durable.complete(),
+        ];
+        if now >= self.upload.until && self.swept.as_ref() != Some(&kept) {
+            self.swept = Some(kept.clone());
             self.dir
                 .keep_only(kept.into_iter().flatten().collect::<BTreeSet<_>>());
             self.used_bytes = self.dir.measure();
@@ -317,6 +380,7 @@ impl LocalCopy {
 
     fn write(&mut self, piece: &[u8]) -> io::Result<()> {
         self.dir.write(piece)?;
+        self.durable.on_write();
         let bytes = PieceDir::room_for(piece.len() as u64);
         self.used_bytes += bytes;
         self.promised_bytes = self.promised_bytes.saturating_sub(bytes);
@@ -334,6 +398,7 @@ impl LocalCopy {
         self.used_bytes = self.dir.measure();
         self.choice.pause();
         self.is_uploaded = false;
+        self.durable = DurableReleases::default();
     }
 }
 

@@ -72,7 +72,8 @@ impl Addresses {
         }
         self.forget_lost_addresses(ctx);
         if ctx.options.autonat_client {
-            self.testers.poll(ctx, &mut self.reach);
+            let mapped = self.mapper.iter().flat_map(PortMapper::external).cloned();
+            self.testers.poll(ctx, &mut self.reach, mapped);
         }
         self.apply_reachability(ctx);
         self.poll_circuits(ctx);

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use opus_apps::{Content, ContentKind, PermitRole};
+use opus_apps::{Content, ContentKind, PermitRole, Precedence};
 use opus_core::{Contact, OverlayId};
 use opus_dicast::{Scope, aggregate::KeyId};
 use opus_fetch::{
@@ -28,7 +28,7 @@ const REPORT_SPREAD_MAX: Duration = Duration::from_secs(60);
 #[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub(crate) struct HostedApp {
     pub(crate) name: String,
-    pub(crate) version: u64,
+    pub(crate) version: Precedence,
     pub(crate) content: Content,
     pub(crate) permit: Option<Vec<u8>>,
     /// The terms for the machine, without the store's part.
@@ -165,7 +165,7 @@ impl ContentControl<'_> {
             is_origin && !is_willing && holding.is_some_and(|it| it.is_relieved(ctx.now()));
         Some(HostedApp {
             name: row.app.app.to_string(),
-            version: spec.version,
+            version: row.app.precedence(),
             content: content.clone(),
             permit: content.permit_of(ctx.me).map(|it| it.permit.clone()),
             terms,

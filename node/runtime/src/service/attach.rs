@@ -139,6 +139,7 @@ fn options_of(params: &AttachParams) -> AttachOptions {
             .collect(),
         private: params.private,
         since: Duration::from_millis(params.since_ms.unwrap_or(0)),
+        whole: params.whole,
     }
 }
 

@@ -27,8 +27,6 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Polls until a piece counts as unavailable: 20 s.
-const WANT_POLLS: u32 = 400;
 /// Polls until the root counts as silent: 3 s.
 const ROSTER_POLLS: u32 = 60;
 /// Time for a replica's latest lines to be reported and requested.
@@ -62,13 +60,13 @@ pub(super) async fn put(ctx: &ServiceCtx, params: ContentPut) -> Result<Empty, F
 pub(super) async fn want(ctx: &ServiceCtx, params: ContentWant) -> Result<Empty, Fault> {
     let digest = params.piece.parse::<Digest>();
     let digest = digest.map_err(|error| Fault::new(Code::BadRequest, format!("piece: {error}")))?;
-    for _ in 0..WANT_POLLS {
-        let (reply, is_stored) = oneshot::channel();
-        submit(ctx, StoreJob::Want(overlay(&params.app)?, digest, reply)).await?;
-        if is_stored.await == Ok(true) {
-            return Ok(Empty {});
-        }
-        sleep(POLL_INTERVAL).await;
+    if ctx
+        .handle
+        .hosting()
+        .obtain(overlay(&params.app)?, digest)
+        .await
+    {
+        return Ok(Empty {});
     }
     Err(Fault::new(Code::NotFound, "no holder has sent the piece"))
 }
@@ -216,7 +214,7 @@ fn line_of(core: &Core, app: OverlayId, holder: &Holder) -> Option<ContentLine> 
     })
 }
 
-fn overlay(app: &str) -> Result<OverlayId, Fault> {
+pub(super) fn overlay(app: &str) -> Result<OverlayId, Fault> {
     let app = parse_app(app)?;
     let overlay = app.owner.map(|owner| overlay_of(&app.name, &owner));
     overlay.ok_or_else(|| Fault::new(Code::BadRequest, "app must be a whole name.owner"))

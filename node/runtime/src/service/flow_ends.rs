@@ -78,8 +78,12 @@ impl FlowEnds {
     pub(super) fn open(dir: &StateDir) -> Self {
         let payload = match dir.load(&KIND) {
             Ok(Loaded::Good(payload)) => payload,
+            Ok(Loaded::Absent) => Vec::new(),
             // The previous copy would state ends that are too early, which hides gaps.
-            Ok(Loaded::Absent | Loaded::Recovered { .. }) => Vec::new(),
+            Ok(Loaded::Recovered { defect, .. }) => {
+                tracing::warn!(%defect, "the file of flows was corrupt; receivers may miss a gap");
+                Vec::new()
+            }
             Ok(Loaded::Newer(_)) | Err(_) => {
                 tracing::warn!("cannot read the file of flows; receivers may miss a gap");
                 return Self::default();

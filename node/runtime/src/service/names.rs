@@ -44,7 +44,7 @@ pub(super) async fn set(ctx: &ServiceCtx, params: NameSet) -> Result<NameLine, F
         )
         .help("opus-node name NAME --forget")
     })?;
-    store(ctx).await;
+    store(ctx).await?;
     Ok(line)
 }
 
@@ -59,14 +59,35 @@ pub(super) async fn forget(ctx: &ServiceCtx, params: NameForget) -> Result<Empty
         Ok(())
     });
     forgotten.await??;
-    store(ctx).await;
+    store(ctx).await?;
     Ok(Empty {})
 }
 
-async fn store(ctx: &ServiceCtx) {
-    if let Some(specs) = &ctx.process.specs {
-        specs.flush(&ctx.handle).await;
+/// Stores the pin that a request's use of `app` causes, before the request can take effect.
+pub(super) async fn pin_on_use(ctx: &ServiceCtx, app: Option<&str>) {
+    let short = app
+        .and_then(|app| parse_app(app).ok())
+        .filter(|app| !app.names_owner());
+    if let Some((app, specs)) = short.zip(ctx.process.specs.as_ref())
+        && ctx
+            .handle
+            .ask(move |core| core.use_name(&app))
+            .await
+            .is_ok()
+    {
+        // A full disk must not stop applications. `status` reports it.
+        specs.flush_names(&ctx.handle).await;
     }
+}
+
+async fn store(ctx: &ServiceCtx) -> Result<(), Fault> {
+    if let Some(specs) = &ctx.process.specs
+        && let Some(problem) = specs.flush_names(&ctx.handle).await
+    {
+        let msg = format!("the change may not survive a restart: {}", problem.cause);
+        return Err(Fault::new(Code::Internal, msg).help(problem.fix));
+    }
+    Ok(())
 }
 
 fn pins(core: &Core) -> Vec<NameLine> {

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use opus_apps::{App, SignedApp};
+use opus_apps::{App, Precedence, SignedApp};
 use opus_config::state::{Defect, FileKind, Frames, Journal, StateDir, StateError};
 use opus_core::OverlayId;
 
@@ -44,14 +44,14 @@ const UNLOADED_RETIRED_MAX: usize = 4_096;
 const SLACK_BYTES: usize = 8 << 10;
 
 /// Version and signed bytes of specs.
-pub(super) type Signed = BTreeMap<OverlayId, (u64, Vec<u8>)>;
+pub(super) type Signed = BTreeMap<OverlayId, (Precedence, Vec<u8>)>;
 
 /// The open journal.
 #[derive(Debug)]
 pub(super) struct SpecFile {
     journal: Journal,
     /// Highest version of each application in the file.
-    versions: BTreeMap<OverlayId, u64>,
+    versions: BTreeMap<OverlayId, Precedence>,
     owners: BTreeSet<[u8; 32]>,
     /// Specs from the file that the directory lacks, with their signed bytes.
     unloaded: BTreeMap<OverlayId, (SpecSummary, Vec<u8>)>,
@@ -82,7 +82,7 @@ pub(super) struct Contents {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SpecSummary {
     overlay: OverlayId,
-    version: u64,
+    version: Precedence,
     retired: bool,
     pub(super) owner: [u8; 32],
     /// Upper bound of the size of its record.
@@ -157,7 +157,7 @@ impl SpecFile {
         apps.sort_by_key(|app| (app.spec.retired, !file.owners.contains(app.signed.owner())));
         file.versions = apps
             .iter()
-            .map(|it| (it.overlay, it.spec.version))
+            .map(|it| (it.overlay, it.precedence()))
             .collect();
         let specs = apps.iter().map(|app| app.signed.encode()).collect();
         let unloaded = |app: &App| (app.overlay, (SpecSummary::of(app), app.signed.encode()));
@@ -335,7 +335,7 @@ impl SpecFile {
                     return Some(());
                 };
                 let stored = apps.get(&app.overlay);
-                if stored.is_none_or(|stored| stored.spec.version < app.spec.version) {
+                if stored.is_none_or(|stored| stored.precedence() < app.precedence()) {
                     apps.insert(app.overlay, app);
                 }
             }
@@ -380,7 +380,7 @@ impl SpecSummary {
     pub(super) fn of(app: &App) -> Self {
         Self {
             overlay: app.overlay,
-            version: app.spec.version,
+            version: app.precedence(),
             retired: app.spec.retired,
             owner: *app.signed.owner(),
             bytes: app.signed.spec_bytes().len() + SPEC_OVERHEAD_BYTES,

@@ -11,6 +11,8 @@ use std::{
 };
 
 use opus_keys::sys;
+use opus_places::{Claimant, HeldPlace, Places};
+use opus_transport::task::lock;
 use opus_tunnel::Budget;
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -25,6 +27,10 @@ use crate::runtime::{Handle, Level};
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval at which a waiting client checks whether a limit has been raised.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Time after reaching the limit in which idle connections close.
+const CROWDED_TIME: Duration = Duration::from_secs(2);
+/// Visitors that wait for a place. Overflow: those of the greediest address are reset.
+const WAITING_MAX: usize = 256;
 /// File descriptors of one client: its own socket and, for a local replica, the program's.
 const FILES_PER_CLIENT: u64 = 2;
 /// File descriptors left to the rest of the node, or half of all if that is less.
@@ -35,7 +41,11 @@ const FILES_MAX: u64 = 1 << 20;
 /// The clients of gateways, of `tunnel.open`, and of the tunnels from other nodes.
 #[derive(Debug)]
 pub struct Clients {
-    count: AtomicUsize,
+    places: Places,
+    /// Visitors that have connected, and wait for a place.
+    waiting: Places,
+    /// When a client last found no free place.
+    full_at: Mutex<Option<Instant>>,
     /// `limits.clients`. Overflow: local clients wait, and remote ones go to another replica.
     limit: AtomicUsize,
     /// `limits.idle_s`.
@@ -48,7 +58,14 @@ pub struct Clients {
 
 /// The place of one client. It becomes free when dropped.
 #[derive(Debug)]
-pub struct ClientPermit(Arc<Clients>);
+pub struct ClientPermit {
+    place: HeldPlace,
+    /// Dropped after the place, so that the woken client finds it free.
+    _wake: WakeOnDrop,
+}
+
+#[derive(Debug)]
+struct WakeOnDrop(Arc<Clients>);
 
 /// Logs that a limit is reached, at most once a minute.
 #[derive(Debug, Default)]
@@ -58,7 +75,9 @@ impl Default for Clients {
     /// No limit but the process's, as for a node embedded in another program.
     fn default() -> Self {
         Self {
-            count: 0.into(),
+            places: Places::default(),
+            waiting: Places::default(),
+            full_at: Mutex::default(),
             limit: usize::MAX.into(),
             idle_s: 0.into(),
             left: Notify::new(),
@@ -78,7 +97,11 @@ impl Clients {
     }
 
     /// Admits a client, or logs the limit that prevents it.
-    pub(super) fn try_admit(self: &Arc<Self>, handle: &Handle) -> Option<ClientPermit> {
+    pub(super) fn try_admit(
+        self: &Arc<Self>,
+        handle: &Handle,
+        claimant: Claimant,
+    ) -> Option<ClientPermit> {
         let admission = *handle.traffic().admission().borrow();
         self.budget.set_limit(admission.window_growth);
         let limits = [
@@ -90,20 +113,39 @@ impl Clients {
             ),
         ];
         let (limit, remedy) = limits.into_iter().min_by_key(|(limit, _)| *limit)?;
-        let add = |count| (count < limit).then_some(count + 1);
-        let Err(count) = self.count.fetch_update(Relaxed, Relaxed, add) else {
-            return Some(ClientPermit(Arc::clone(self)));
-        };
-        self.warning.log(handle, || {
-            format!("{count} clients have reached the limit, so new ones must wait; {remedy}")
-        });
-        None
+
+        let count = self.places.count();
+        if count >= limit {
+            *lock(&self.full_at) = Some(Instant::now());
+            self.warning.log(handle, || {
+                format!("{count} clients have reached the limit, so new ones must wait; {remedy}")
+            });
+        }
+
+        Some(ClientPermit {
+            place: self.places.take(claimant, limit)?,
+            _wake: WakeOnDrop(Arc::clone(self)),
+        })
+    }
+
+    /// Whether a client has just found no free place, so that idle ones should leave.
+    pub fn is_crowded(&self) -> bool {
+        lock(&self.full_at).is_some_and(|at| at.elapsed() < CROWDED_TIME)
+    }
+
+    /// Lets a visitor wait outside the listener's backlog, where it would hold up all others.
+    pub fn join_queue(&self, claimant: Claimant) -> Option<HeldPlace> {
+        self.waiting.take(claimant, WAITING_MAX)
     }
 
     /// Waits until a client can be admitted.
-    pub(super) async fn admit(self: &Arc<Self>, handle: &Handle) -> ClientPermit {
+    pub(super) async fn admit(
+        self: &Arc<Self>,
+        handle: &Handle,
+        claimant: Claimant,
+    ) -> ClientPermit {
         loop {
-            if let Some(permit) = self.try_admit(handle) {
+            if let Some(permit) = self.try_admit(handle, claimant) {
                 return permit;
             }
             timeout(RECHECK_INTERVAL, self.left.notified()).await.ok();
@@ -136,9 +178,19 @@ impl Clients {
     }
 }
 
-impl Drop for ClientPermit {
+impl ClientPermit {
+    /// Serves the client. Errors: those of `work`, or a client with fewer places has displaced it.
+    pub fn during<T>(
+        &self,
+        work: impl Future<Output = io::Result<T>>,
+    ) -> impl Future<Output = io::Result<T>> {
+        // Each layer of futures would otherwise hold its own copy of `work`.
+        self.place.during(Box::pin(work))
+    }
+}
+
+impl Drop for WakeOnDrop {
     fn drop(&mut self) {
-        self.0.count.fetch_sub(1, Relaxed);
         self.0.left.notify_one();
     }
 }

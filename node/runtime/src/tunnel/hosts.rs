@@ -6,8 +6,10 @@ use std::{
     time::Duration,
 };
 
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{FutureExt, StreamExt, future::select_ok, stream::FuturesUnordered};
 use tokio::{net::TcpStream, sync::Semaphore, task::spawn_blocking, time::sleep};
+
+use super::mdns;
 
 /// Delay before the next address is tried in parallel (RFC 8305).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
@@ -15,11 +17,27 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// Lookups in progress; further ones wait. Each blocks a thread, even after its client has left.
 static LOOKUPS: Semaphore = Semaphore::const_new(32);
 
-/// Resolves `host` with the system's resolver, which also knows `/etc/hosts` and mDNS.
+/// Resolves `host` with the system's resolver. That of a static build lacks mDNS.
 pub async fn resolve_host(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(ip) = host.parse() {
         return Ok(vec![SocketAddr::new(ip, port)]);
     }
+
+    let system = ask_system(host, port);
+    if !mdns::is_local_name(host) {
+        return system.await;
+    }
+
+    // A name server may take seconds to deny such a name.
+    let multicast = async {
+        sleep(ATTEMPT_DELAY).await;
+        mdns::resolve(host, port).await
+    };
+    let (addresses, _) = select_ok([system.boxed(), multicast.boxed()]).await?;
+    Ok(addresses)
+}
+
+async fn ask_system(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let permit = LOOKUPS.acquire().await;
     let host = host.to_owned();
     let lookup = spawn_blocking(move || {

@@ -30,7 +30,7 @@ use super::{
     datagrams::Datagrams,
     end::{Chunk, End, Plain, Space, cut},
     hosts::{connect_any, resolve_host},
-    proxy_header::proxy_header,
+    proxy_header::{proxy_header, remote_address},
     socket::prepare,
 };
 use crate::{
@@ -80,7 +80,7 @@ pub(super) async fn reach(
         let denied = client.denied().clone();
         let connecting = async {
             if !target.is_udp {
-                connect_stream(&choice, client, origin).await
+                connect_stream(&choice, client, origin, handle.me()).await
             } else if origin.node == handle.me()
                 && origin.address.is_some_and(|at| choice.port.has_flow(at))
             {
@@ -127,11 +127,17 @@ async fn connect_stream(
     choice: &ReplicaChoice,
     client: ReplicaClient,
     origin: ClientOrigin,
+    me: NodeId,
 ) -> io::Result<Box<dyn End>> {
     let port = &choice.port;
     let header = if port.has_proxy_header {
         let peer_id = opus_swarm::peer_id(&origin.node).to_string();
-        proxy_header(origin.address, &peer_id, port.requested)
+        let address = if origin.node == me {
+            origin.address
+        } else {
+            Some(remote_address(origin.address, &peer_id))
+        };
+        proxy_header(address, &peer_id, port.requested)
     } else {
         Vec::new()
     };

@@ -45,11 +45,25 @@ pub(super) async fn proxy(
     let mut timer = pin!(sleep(CHECK_INTERVAL));
     let (mut active_at, mut is_quiet) = (Instant::now(), false);
     let mut counted = (0, 0);
+    let mut refusal = None;
     poll_fn(|cx| {
-        let is_up_done = up.poll(cx, client, program)?.is_ready();
-        if down.poll(cx, program, client)?.is_ready() && is_up_done {
-            return Poll::Ready(Ok(()));
+        let mut is_up_done = false;
+        if refusal.is_none() {
+            match up.poll(cx, client, program) {
+                // A server that refuses an upload replies and closes, and the reply must still pass.
+                Poll::Ready(Err(error)) if matches!(up.state, PumpState::Writing { .. }) => {
+                    refusal = Some(error);
+                    down.is_source_cut = true;
+                    timer.as_mut().reset(Instant::now() + CHECK_INTERVAL);
+                }
+                Poll::Ready(result) => is_up_done = result.map(|()| true)?,
+                Poll::Pending => {}
+            }
         }
+        if down.poll(cx, program, client)?.is_ready() && (is_up_done || refusal.is_some()) {
+            return Poll::Ready(refusal.take().map_or(Ok(()), Err));
+        }
+
         let writes = (up.writes, down.writes);
         if writes.0 > counted.0 && writes.1 > counted.1 && replace(&mut counted, writes).0 > 0 {
             on_request();
@@ -60,6 +74,7 @@ pub(super) async fn proxy(
         }
         loop {
             ready!(timer.as_mut().poll(cx));
+            refusal.take().map_or(Ok(()), Err)?;
             let now = Instant::now();
             if up.take_activity() | down.take_activity() {
                 active_at = now;
@@ -95,6 +110,8 @@ struct Pump {
     state: PumpState,
     /// Whether data has moved since the last check.
     is_active: bool,
+    /// Whether a write to the source has failed. That takes its error, so its end looks clean.
+    is_source_cut: bool,
     writes: u64,
 }
 
@@ -115,6 +132,7 @@ impl Pump {
             pipe: None,
             state: PumpState::Reading,
             is_active: false,
+            is_source_cut: false,
             writes: 0,
         }
     }
@@ -136,6 +154,7 @@ impl Pump {
                     let read = ready!(from.poll_read(cx, space))?;
                     turn.made_progress();
                     match read {
+                        0 if self.is_source_cut => PumpState::Done,
                         0 => PumpState::Finishing,
                         read => PumpState::Writing { written: 0, read },
                     }

@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use sha2::{Digest as _, Sha256};
+
 /// The header of a health check: the signature, and the command LOCAL without a body.
 pub const PROXY_HEADER_LOCAL: &[u8; 16] = b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
 
@@ -12,6 +14,19 @@ const TCP_IPV4: u8 = 0x11;
 const TCP_IPV6: u8 = 0x21;
 /// The first of the TLV types that the protocol leaves to applications.
 const TLV_PEER_ID: u8 = 0xE0;
+
+/// The address under which the server sees a client of another node. Servers trust loopback, and
+/// also assume it if the header has no address. Such clients get one from the reserved block
+/// 240.0.0.0/5, which differs between nodes.
+pub(super) fn remote_address(client: Option<SocketAddr>, peer_id: &str) -> SocketAddr {
+    let mut client = client.unwrap_or(([0; 4], 0).into());
+    let ip = client.ip().to_canonical();
+    if ip.is_loopback() || ip.is_unspecified() {
+        let hash = Sha256::digest(peer_id);
+        client.set_ip([0xF0 | hash[0] >> 5, hash[1], hash[2], hash[3]].into());
+    }
+    client
+}
 
 /// The header for a `client` at the node `peer_id` that has requested `port`. A service has no
 /// address, so the destination is unspecified.
@@ -54,5 +69,26 @@ mod tests {
         );
         assert_eq!(tail("[3fff::1]:1")[..6], [0x21, 0x21, 0, 40, 0x3f, 0xff]);
         assert_eq!(tail(""), [0x21, 0, 0, 4, 0xE0, 0, 1, b'P']);
+    }
+
+    #[test]
+    fn remote_client_is_never_loopback() {
+        let stand_in = remote_address(None, "a").ip();
+        assert!(matches!(stand_in, IpAddr::V4(ip) if (240..248).contains(&ip.octets()[0])));
+        assert_ne!(remote_address(None, "b").ip(), stand_in);
+
+        for client in [
+            "127.0.0.9:7",
+            "[::1]:7",
+            "[::ffff:127.0.0.1]:7",
+            "0.0.0.0:7",
+        ] {
+            assert_eq!(
+                remote_address(client.parse().ok(), "a"),
+                (stand_in, 7).into()
+            );
+        }
+        let visitor = ([192, 0, 2, 1], 7).into();
+        assert_eq!(remote_address(Some(visitor), "a"), visitor);
     }
 }

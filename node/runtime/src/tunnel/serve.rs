@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 use futures::{AsyncReadExt, AsyncWriteExt, FutureExt, StreamExt, stream::select};
 use libp2p::Stream;
 use opus_core::{NodeId, OverlayId};
+use opus_places::{Claimant, Door};
 use opus_site::routes::{Target, Unreached};
 use opus_swarm::streams::Inbound;
 use opus_transport::{
@@ -131,16 +132,19 @@ async fn serve_older(tunnels: &Tunnels, first: Inbound, second: Inbound) {
 fn listener(tunnels: Tunnels, peer: NodeId, id: Option<u64>) -> Muxer {
     let clock = tunnels.handle().clock();
     let budget = tunnels.clients().budget.clone();
-    let on_open = move |channel: Channel, opened| {
-        let Some(permit) = tunnels.clients().try_admit(tunnels.handle()) else {
+    let on_open = move |channel: Channel, opened: Opened| {
+        let claimant = Claimant::new(Door::Node(peer), opened.client.map(|at| at.ip()));
+        let Some(permit) = tunnels.try_admit(claimant) else {
             return channel.reply(Err(Unreached::Full));
         };
         let tunnels = tunnels.clone();
         spawn(async move {
-            if let Err(error) = serve_channel(&tunnels, peer, channel, opened).await {
+            if let Err(error) = permit
+                .during(serve_channel(&tunnels, peer, channel, opened))
+                .await
+            {
                 tracing::debug!(?peer, %error, "failed to serve a tunnel client");
             }
-            drop(permit);
         });
     };
     Muxer::new(clock, id, &budget, Some(Box::new(on_open)))
@@ -165,17 +169,17 @@ async fn serve_channel(
 }
 
 async fn accept_legacy(tunnels: Tunnels, peer: NodeId, socket: Stream) {
+    let claimant = Claimant::new(Door::Node(peer), None);
     let on_open = |stream| {
         // Dropping the stream resets it, and its gateway tries another replica.
-        let Some(permit) = tunnels.clients().try_admit(tunnels.handle()) else {
+        let Some(permit) = tunnels.try_admit(claimant) else {
             return;
         };
         let tunnels = tunnels.clone();
         spawn(async move {
-            if let Err(error) = serve_stream(&tunnels, peer, stream).await {
+            if let Err(error) = permit.during(serve_stream(&tunnels, peer, stream)).await {
                 tracing::debug!(?peer, %error, "failed to serve a tunnel client");
             }
-            drop(permit);
         });
     };
     legacy::accept(socket, on_open).await;

@@ -18,6 +18,7 @@ use std::{
 use bytes::Bytes;
 use futures::{FutureExt, future::select_all};
 use opus_ipc::wire::PAYLOAD_MAX;
+use opus_places::{Claimant, Places};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, BufWriter},
@@ -31,7 +32,8 @@ use tokio::{
 
 use super::queue::{Consumer, Producer, queue};
 
-/// Clients at once. Overflow: one that has closed its side makes room, or the new one is reset.
+/// Clients at once. Overflow: one that has closed its side makes room, or else one of the greediest
+/// address is reset.
 const CLIENTS_MAX: usize = 256;
 
 /// How long the stream waits if all clients have full queues.
@@ -48,6 +50,7 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 pub(super) struct Tcp {
     listener: TcpListener,
     clients: RefCell<Vec<TcpClient>>,
+    places: Places,
     dropped: Cell<u64>,
 }
 
@@ -66,6 +69,7 @@ impl Tcp {
         Ok(Self {
             listener: TcpListener::bind(at).await?,
             clients: RefCell::default(),
+            places: Places::default(),
             dropped: Cell::new(0),
         })
     }
@@ -80,7 +84,7 @@ impl Tcp {
     ) -> Infallible {
         loop {
             match self.listener.accept().await {
-                Ok((stream, _)) => self.add(stream, inbound.clone(), is_delivering),
+                Ok((stream, from)) => self.add(stream, from, inbound.clone(), is_delivering),
                 Err(_) => sleep(ACCEPT_DELAY).await,
             }
         }
@@ -140,26 +144,41 @@ impl Tcp {
         }
     }
 
-    fn add(&self, stream: TcpStream, inbound: Option<Producer>, is_delivering: bool) {
+    fn add(
+        &self,
+        stream: TcpStream,
+        from: SocketAddr,
+        inbound: Option<Producer>,
+        is_delivering: bool,
+    ) {
         let mut clients = self.clients.borrow_mut();
         clients.retain(|client| !client.task.is_finished());
         if configure(&stream).is_err() {
             return;
         }
+
+        let claimant = Claimant::visitor(from.ip());
         if clients.len() >= CLIENTS_MAX {
             let is_closed = |client: &TcpClient| client.is_half_closed.load(Ordering::Relaxed);
-            let Some(index) = clients.iter().position(is_closed) else {
+            if let Some(index) = clients.iter().position(is_closed) {
+                clients.remove(index);
+            } else if !self.places.displace_for(claimant) {
                 return;
-            };
-            clients.remove(index);
+            }
         }
+
+        let place = self.places.add(claimant);
         let (queue, outbound) = queue();
         let is_half_closed = Arc::default();
         let flag = Arc::clone(&is_half_closed);
         clients.push(TcpClient {
             queue: Some(queue),
             is_half_closed,
-            task: tokio::spawn(serve(stream, inbound, outbound, is_delivering, flag)),
+            task: tokio::spawn(async move {
+                place
+                    .during(serve(stream, inbound, outbound, is_delivering, flag))
+                    .await
+            }),
         });
     }
 }

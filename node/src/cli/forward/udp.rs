@@ -21,7 +21,7 @@ use tokio::{
 
 use super::opener::Opener;
 
-/// Clients of one port. A further one ends the tunnel of the longest silent client.
+/// Clients of one port. A further one ends the longest silent tunnel of the greediest address.
 const CLIENTS_MAX: usize = 1_024;
 
 /// File descriptors of one client of a kept forward: both ends of its tunnel and of its events.
@@ -112,8 +112,16 @@ fn clients_max(ports: usize) -> usize {
 
 fn make_room(flows: &mut BTreeMap<Asker, Flow>, limit: usize) {
     flows.retain(|_, flow| !flow.queue.is_closed());
+
+    let mut counts = BTreeMap::<_, usize>::new();
+    for client in flows.keys().filter(|_| flows.len() >= limit) {
+        *counts.entry(client.address.ip()).or_default() += 1;
+    }
+    let rank = |client: &Asker, flow: &Flow| {
+        (std::cmp::Reverse(counts[&client.address.ip()]), flow.latest)
+    };
     while flows.len() >= limit
-        && let Some((&oldest, _)) = flows.iter().min_by_key(|(_, flow)| flow.latest)
+        && let Some((&oldest, _)) = flows.iter().min_by_key(|(client, flow)| rank(client, flow))
     {
         flows.remove(&oldest);
     }

@@ -16,7 +16,7 @@ use std::{
 use data_encoding::HEXLOWER;
 use landlock::ABI;
 use rustix::{
-    io::{FdFlags, fcntl_setfd},
+    io::{Errno, FdFlags, fcntl_setfd},
     process::{Pid, Signal, getppid, nice, set_parent_process_death_signal},
     thread::{
         CapabilitiesSecureBits, CapabilitySet, CapabilitySets, clear_ambient_capability_set,
@@ -127,7 +127,12 @@ fn confine(launch: &Launch, dir: &Path) -> Result<Vec<&'static str>, LaunchError
 /// Drops all capabilities of root, and prevents `exec` from restoring them.
 fn drop_root() -> io::Result<()> {
     let bits = CapabilitiesSecureBits::NO_ROOT | CapabilitiesSecureBits::NO_ROOT_LOCKED;
-    set_capabilities_secure_bits(bits)?;
+    match set_capabilities_secure_bits(bits) {
+        // A container may lack `CAP_SETPCAP`. `no_new_privs` alone also keeps them dropped.
+        Ok(()) | Err(Errno::PERM) => {}
+        Err(error) => return Err(error.into()),
+    }
+
     let none = CapabilitySet::empty();
     let sets = CapabilitySets {
         effective: none,

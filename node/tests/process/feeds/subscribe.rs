@@ -108,3 +108,33 @@ async fn resumes_without_a_gap_after_its_node_restarts() {
     file_becomes(&bench, "log", "1\n2\n").await;
     assert_eq!((source.exit().await, sink.exit().await), (0, 0));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_receiver_that_missed_the_start_fails() {
+    let (bench, _nodes) = network(["a", "b"], "multicast").await;
+    // The second stream does not begin with the source's first number.
+    for round in 0..2 {
+        let [early, late] = ["early", "late"].map(|name| format!("{name}{round}"));
+        let sink =
+            |file| Running::start(&bench, &format!("--socket b/s subscribe feed --out {file}"));
+        let mut whole = sink(&early);
+        let mut source = Running::start(&bench, "--socket a/s publish feed --sinks 1");
+        source.write("start").await;
+        file_becomes(&bench, &early, "start").await;
+
+        let mut partial = sink(&late);
+        eventually("the late receiver's first frame", async || {
+            source.write("x").await;
+            (fs::metadata(bench.path(&late)).ok()?.len() > 0).then_some(())
+        })
+        .await;
+        assert_eq!(
+            [
+                source.exit().await,
+                whole.exit().await,
+                partial.exit().await
+            ],
+            [0, 0, 1]
+        );
+    }
+}

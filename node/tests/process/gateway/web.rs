@@ -197,3 +197,33 @@ async fn chromium_loads_a_verified_site_over_https() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hosts_share_an_account_and_await_slow_validations() {
+    if !can_run(&["curl", "openssl", "pebble"]).await {
+        return;
+    }
+    let bench = Bench::new();
+    let _pebble = bench.pebble_with(("PEBBLE_VA_SLEEPTIME", "4")).await;
+    let options = "acme-directory=https://127.0.0.1:14000/dir&acme-root=server.pem";
+    let entries: Vec<_> = (0..12)
+        .map(|host| format!("web=https://{host}.test?{options}"))
+        .collect();
+    bench.replace("a.toml", &format!("gateway = {entries:?}"));
+
+    let mut node = bench.local("a", "--config a.toml").await;
+    bench.deploy("a", "web", "service", "").await;
+    for _start in 0..2 {
+        for host in 0..12 {
+            let line = format!("--cacert root.pem https://{host}.test -H Host:other");
+            until(&line, async || curl(&bench, &line).await.contains("404")).await;
+        }
+        node.stop().await;
+        node.start().await;
+    }
+
+    assert!(!node.log().contains("failed to obtain"));
+    let requests = fs::read_to_string(bench.path("pebble.out")).unwrap();
+    assert_eq!(requests.matches("POST /chalZ").count(), 12);
+    assert_eq!(requests.matches("accounts in memory").count(), 1);
+}

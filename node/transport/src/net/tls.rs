@@ -125,6 +125,10 @@ pub(super) fn has_aes() -> bool {
 }
 
 /// The algorithms, fastest first. They come from `ring`, which uses vector AES without AVX-512.
+#[expect(
+    deprecated,
+    reason = "a post-quantum exchange would add 2 kB to each handshake"
+)]
 fn provider() -> CryptoProvider {
     CryptoProvider {
         cipher_suites: vec![

@@ -328,6 +328,7 @@ fn program_command(draw: &mut Draw<'_>, overlay: OverlayId) -> Command {
             overlay,
             att: draw.small(),
             start: SinkStart {
+                whole: true,
                 since: Time::ZERO + duration(draw),
                 earlier: duration(draw),
                 last: draw.any(),

@@ -127,7 +127,7 @@ impl Testbed for LabTestbed {
         others.retain(|node| !nodes.contains(node));
         match fault.what {
             Disturbance::Restart(Shutdown::Graceful) => self.lab.stop(nodes).await,
-            Disturbance::Restart(Shutdown::Kill) => {
+            Disturbance::Restart(Shutdown::Kill | Shutdown::Restore) => {
                 for &node in nodes {
                     self.lab.kill(node).await;
                 }

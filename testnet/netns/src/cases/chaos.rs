@@ -1,8 +1,9 @@
 //! Drawn workloads and faults, on real processes behind routers. `OPUS_SEED` chooses the plan.
 
 use std::{
-    env,
+    env, fs,
     net::{Ipv4Addr, TcpListener},
+    process::Command,
     time::Duration,
 };
 
@@ -15,7 +16,10 @@ use opus_harness::{
 use opus_ipc::client::{Dial, Paths};
 use rustix::process::Signal;
 
-use crate::{Bed, Home, Line, Nat, Start, bed::socket};
+use crate::{
+    Bed, Home, Line, Nat, Start,
+    bed::{directory, socket},
+};
 
 /// The name of the home of each node that is behind a router.
 const HOMES: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
@@ -36,7 +40,8 @@ pub(super) async fn chaos(bed: &mut Bed, limit: Duration) -> anyhow::Result<Dura
         faulty: Duration::from_secs(90),
         kinds,
     };
-    let plan = Plan::draw(seed.context("OPUS_SEED is no number")?, &bounds);
+    let mut plan = Plan::draw(seed.context("OPUS_SEED is no number")?, &bounds);
+    plan.add_restores();
     let tolerance = Tolerance {
         slack: scaled(SLACK),
         recovery: scaled(limit),
@@ -78,8 +83,13 @@ impl<'a> Namespaces<'a> {
                 sites.push(name);
             }
         }
-        for host in &hosts {
+        for (node, host) in hosts.iter().enumerate() {
             bed.start(host, Start::from(&["p0", "p1"])).await?;
+            if plan.restores(node) {
+                bed.stop(host).await?;
+                copy_dir(host, "data", "backup")?;
+                bed.restart(host).await?;
+            }
         }
         Ok(Self { bed, hosts, sites })
     }
@@ -100,7 +110,9 @@ impl Testbed for Namespaces<'_> {
         let net = &mut self.bed.net;
         let (signal, lost_percent) = match fault.what {
             Disturbance::Restart(Shutdown::Graceful) => (Some(Signal::TERM), [0, 0]),
-            Disturbance::Restart(Shutdown::Kill) => (Some(Signal::KILL), [0, 0]),
+            Disturbance::Restart(Shutdown::Kill | Shutdown::Restore) => {
+                (Some(Signal::KILL), [0, 0])
+            }
             Disturbance::Restart(Shutdown::PowerLoss) | Disturbance::Death => {
                 (Some(Signal::KILL), [100, 100])
             }
@@ -138,9 +150,24 @@ impl Testbed for Namespaces<'_> {
                 let status = self.bed.ended(host).await?;
                 let is_expected = status.success() || how != Shutdown::Graceful;
                 ensure!(is_expected, "{host}: {status} after SIGTERM");
+                if how == Shutdown::Restore {
+                    copy_dir(host, "backup", "data")?;
+                }
                 self.bed.restart(host).await?;
             }
         }
         Ok(())
     }
+}
+
+/// Replaces one directory of a host by a copy of another.
+fn copy_dir(host: &str, from: &str, to: &str) -> anyhow::Result<()> {
+    let [from, to] = [from, to].map(|name| directory(host).join(name));
+    if to.exists() {
+        fs::remove_dir_all(&to)?;
+    }
+
+    let status = Command::new("cp").arg("-a").args([from, to]).status()?;
+    ensure!(status.success(), "{host}: cannot copy its data");
+    Ok(())
 }

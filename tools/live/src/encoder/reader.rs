@@ -94,7 +94,8 @@ impl TrackReader {
 
     /// Reads the new segments of a playlist, up to the first one that needs more time.
     async fn catch_up(&mut self, playlist: &MediaPlaylist, base: &Location) -> Result<(), Failure> {
-        let (entries, run) = (&playlist.entries, self.follower.run());
+        let entries = &*self.follower.renumbered(&playlist.entries);
+        let run = self.follower.run();
         let listed_at = Instant::now();
         let mut is_complete = true;
         while is_complete && let Some(step) = self.follower.step(listed_at, entries) {

@@ -11,7 +11,7 @@ use opus_keys::sys::raise_file_limit;
 use crate::peers::Reach;
 
 /// Default maximum of connections from one address block. A viewer needs about two, and a whole
-/// venue may share one address.
+/// venue may share one address. An eighth of a lower total stays free for other blocks.
 const PER_BLOCK: usize = 512;
 /// Maximum connections. Each takes about 20 KiB.
 const TOTAL_MAX: u64 = 65_536;
@@ -65,7 +65,9 @@ impl Admission {
         let is_localhost = ip.to_canonical() == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST;
         let is_exempt = is_proxy || is_localhost && self.per_block_max.is_none();
         let block = (!is_exempt).then(|| block_of(ip));
-        let per_block_max = self.per_block_max.unwrap_or(PER_BLOCK);
+        let per_block_max = self
+            .per_block_max
+            .unwrap_or(PER_BLOCK.min(self.total_max - self.total_max / 8));
         let mut counts = self.counts();
         let in_block = block.and_then(|block| counts.blocks.get(&block));
         if counts.open >= self.total_max || in_block.is_some_and(|&n| n >= per_block_max) {
@@ -161,5 +163,16 @@ mod tests {
             let open: Vec<_> = (0..700).filter_map(|_| admit(&admission, ip)).collect();
             assert_eq!(open.len(), expected, "{ip}");
         }
+    }
+
+    #[test]
+    fn one_block_leaves_room_within_a_low_total() {
+        let mut admission = Admission::new(None, false);
+        admission.total_max = 128;
+        let admission = Arc::new(admission);
+        let _greedy: Vec<_> = (0..200)
+            .filter_map(|_| admit(&admission, "192.0.2.1"))
+            .collect();
+        assert!(admit(&admission, "198.51.100.1").is_some());
     }
 }

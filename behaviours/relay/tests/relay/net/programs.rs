@@ -57,6 +57,7 @@ impl Net {
     /// Attaches the sink of `node` now, with `last` earlier messages.
     pub(crate) fn sink_with_last(&mut self, node: usize, last: u32) {
         let start = SinkStart {
+            whole: false,
             since: self.now,
             earlier: ms(0),
             last,
@@ -95,6 +96,7 @@ impl Net {
             resume.push((got.flow.source, got.seq));
         }
         SinkStart {
+            whole: false,
             since: self.now,
             earlier: ms(0),
             last: 0,

@@ -36,7 +36,7 @@ fn only_higher_version_replaces_spec() {
         directory.offer(&signed("a", 2, false), Origin::Idle),
         Ok(Offered::Known(_))
     ));
-    let other_bytes = directory.offer(&signed("a", 2, true), Origin::Idle);
+    let other_bytes = directory.offer(&signed("a", 2, true), Origin::Local);
     assert_eq!(other_bytes, Err(Rejected::Stale { have: 2 }));
     let lower = directory.offer(&signed("a", 1, false), Origin::Idle);
     assert_eq!(lower, Err(Rejected::Stale { have: 2 }));
@@ -212,4 +212,28 @@ fn one_owner_cannot_keep_others_out() {
     accept(&mut directory, &signed_by(1, "other"), Origin::Idle);
     spam(&mut directory);
     assert!(meaning(&directory, "other").is_ok());
+}
+
+#[test]
+fn tie_has_one_winner_and_the_loser_learns_of_it() {
+    let specs = [signed("a", 2, false), signed("a", 2, true)];
+    let [mut loser, mut winner] = specs.each_ref().map(|spec| {
+        let mut directory = Directory::new("main", 4, None);
+        directory.offer(spec, Origin::Local).unwrap();
+        directory
+    });
+    assert_eq!(loser.outdated(&winner.page(None).0).len(), 1);
+    assert_eq!(winner.outdated(&loser.page(None).0), []);
+
+    assert_eq!(
+        winner.offer(&specs[0], Origin::Idle),
+        Err(Rejected::Stale { have: 2 })
+    );
+    loser.offer(&specs[1], Origin::Idle).unwrap();
+    assert_eq!(loser.page(None), winner.page(None));
+
+    let is_told = |directory: &Directory| directory.iter().any(|known| known.has_overruled_own);
+    assert!(is_told(&loser) && !is_told(&winner));
+    loser.offer(&signed("a", 3, false), Origin::Idle).unwrap();
+    assert!(!is_told(&loser));
 }

@@ -113,6 +113,7 @@ fn wild_route_message(rng: &mut Rng) -> RouteMessage {
 fn wild_digest(rng: &mut Rng, overlay: OverlayId) -> Message {
     let count = rng.random_range(0..20);
     let entry = |rng: &mut Rng, index: u64| DigestEntry {
+        tie: Some(index),
         overlay: OverlayId(overlay.0.wrapping_add(index)),
         version: wild_number(rng),
         root: rng
@@ -390,6 +391,7 @@ fn validation_rejects_oversized_lists_and_numbers() {
     assert!(mates(CELL_CONTACTS_MAX).check().is_ok());
     assert!(mates(CELL_CONTACTS_MAX + 1).check().is_err());
     let entry = DigestEntry {
+        tie: None,
         overlay,
         version: 1,
         root: None,

@@ -60,6 +60,10 @@ impl PortMapper {
         has_changed
     }
 
+    pub(super) const fn external(&self) -> &BTreeSet<Multiaddr> {
+        &self.known.external
+    }
+
     /// Begins to remove the mappings.
     pub(super) fn stop(&mut self) {
         self.listeners = None;

@@ -48,16 +48,29 @@ impl Testers {
         }
     }
 
-    pub(super) fn poll(&mut self, ctx: &mut RuntimeCtx, stacks: &mut Stacks) {
+    /// `mapped`: the public addresses that the router forwards.
+    pub(super) fn poll(
+        &mut self,
+        ctx: &mut RuntimeCtx,
+        stacks: &mut Stacks,
+        mapped: impl Iterator<Item = Multiaddr>,
+    ) {
         renew_dialled_hosts(ctx);
         let now = ctx.now();
         let mut possible = possible(ctx);
         // Otherwise all nodes would begin with the same server.
         possible.shuffle(&mut self.rng);
         if let Some(test) = stacks.next(now, &possible) {
-            let listeners = listeners(ctx, test.stack);
+            // The listener's own port may lead to another node in this home.
+            let mut ports: Vec<_> = mapped
+                .filter(|at| Stack::of(at) == Some(test.stack))
+                .take(PORTS_MAX)
+                .collect();
+            if ports.is_empty() {
+                ports = listeners(ctx, test.stack);
+            }
             let autonat = ctx.behaviour().reach.autonat.as_mut();
-            if autonat.is_some_and(|it| it.request_test(test.server, listeners)) {
+            if autonat.is_some_and(|it| it.request_test(test.server, ports)) {
                 stacks.on_started(now, test);
             }
             return;

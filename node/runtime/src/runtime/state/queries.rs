@@ -238,6 +238,11 @@ impl Core {
         !self.ctx.options.bootstrap.is_empty()
     }
 
+    /// Whether an earlier run has stored the addresses of peers.
+    pub fn had_peers_before(&self) -> bool {
+        !self.ctx.options.known.is_empty()
+    }
+
     /// The prices of this node's links.
     pub fn prices(&self) -> &PriceSettings {
         &self.ctx.prices

@@ -36,6 +36,7 @@ pub(super) async fn all(ctx: &ServiceCtx, disk: &DiskProbe) -> Vec<Check> {
         disk_check(ctx, disk).await,
         identity_check(ctx, disk).await,
         specs_check(ctx),
+        permits_check(ctx),
         ledger_check(ctx),
         sandbox_check(ctx),
         service_check(ctx),
@@ -95,6 +96,11 @@ fn specs_check(ctx: &ServiceCtx) -> Option<Check> {
     Some(check.unwrap_or_else(|| good("specs")))
 }
 
+fn permits_check(ctx: &ServiceCtx) -> Option<Check> {
+    let fix = "repair the disk or move the file permits away, restart, and pass the permits again";
+    Some(bad("state", ctx.process.permits.failure()?, fix.to_owned()))
+}
+
 fn ledger_check(ctx: &ServiceCtx) -> Option<Check> {
     let trouble = ctx.process.ledger.as_ref()?.write_failure();
     let check = trouble.map(|why| {
@@ -123,6 +129,10 @@ fn probe_disk(dir: &StateDir) -> Check {
         Ok(()) => (
             format!("{path} holds {used} bytes, more than limits.disk ({limit} bytes)"),
             "remove other programs' files from it, or: opus-node limit --disk SIZE".to_owned(),
+        ),
+        Err(_) if opus_keys::sys::free_inodes(dir.path()) == Some(0) => (
+            format!("the disk of {path} has no free inodes"),
+            "delete some files on that disk; df -i shows their number".to_owned(),
         ),
         Err(error) if state::is_full(&error) => (
             format!("the disk of {path} is full"),

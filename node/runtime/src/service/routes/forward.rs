@@ -95,7 +95,11 @@ async fn serve_client(
         let mut path = PathReport::new(&replica, &events);
         path.send().await;
         let tunnel = Tunnel::new(ours, BytesMut::new());
-        let carried = path.during(ctx.tunnels.carry_program(tunnel, is_udp, replica));
+        let carried = path.during(
+            connected
+                .permit
+                .during(ctx.tunnels.carry_program(tunnel, is_udp, replica)),
+        );
         let cut = carried.await.err().map(|error| error.to_string());
         drop(events.send(TunnelEvent::Closed { client: None, cut }).await);
     };
@@ -210,7 +214,7 @@ impl ForwardedPort {
             while clients.try_join_next().is_some() {}
             // A stopped program must not collect the permits of the whole node.
             drop(self.events.reserve().await);
-            match admit(&self.ctx).await {
+            match admit(&self.ctx, Some(address)).await {
                 Ok(permit) => {
                     clients.spawn(Arc::clone(self).serve(socket, address, permit).boxed());
                 }
@@ -238,7 +242,8 @@ impl ForwardedPort {
             peer: path.peer.clone(),
         };
         drop(self.events.send(opened).await);
-        let carried = path.during(self.ctx.tunnels.carry_socket(&mut socket, replica));
+        let carried =
+            path.during(permit.during(self.ctx.tunnels.carry_socket(&mut socket, replica)));
         let cut = carried.await.err().filter(|_| !has_left(&socket));
         drop(socket);
         drop(permit);

@@ -10,6 +10,7 @@ use opus_ipc::{
     serve::{Conn, TunnelReply},
     tunnel::Tunnel,
 };
+use opus_places::{Claimant, Door};
 use tokio::time::timeout;
 
 use super::{FIRST_WAIT, ensure_known, subscribe};
@@ -30,7 +31,7 @@ pub(super) struct Connected {
     pub(super) replica: Reached,
     /// The program's connection, after the reply.
     pub(super) program: Tunnel,
-    _permit: ClientPermit,
+    pub(super) permit: ClientPermit,
 }
 
 /// Connects the client and carries its bytes, until both directions have ended.
@@ -52,7 +53,7 @@ pub(in crate::service) async fn open_tunnel(
     let carried = ctx
         .tunnels
         .carry_program(connected.program, is_udp, connected.replica);
-    if let Err(error) = carried.await {
+    if let Err(error) = connected.permit.during(carried).await {
         tracing::debug!(app = params.app, %error, "a client's tunnel was cut");
     }
 }
@@ -68,7 +69,7 @@ pub(super) async fn connect(
 ) -> Option<Connected> {
     let attempt = async {
         let service = service_of(ctx, conn, &params.app, given).await?;
-        let permit = admit(ctx).await?;
+        let permit = admit(ctx, client).await?;
         let replica = reach(ctx, &service, params, client).await?;
         Ok((service, permit, replica))
     };
@@ -90,7 +91,7 @@ pub(super) async fn connect(
     Some(Connected {
         replica,
         program: reply.accept(&opened).await?,
-        _permit: permit,
+        permit,
     })
 }
 
@@ -145,9 +146,20 @@ pub(super) async fn service_of(
     Ok(service)
 }
 
-pub(super) async fn admit(ctx: &ServiceCtx) -> Result<ClientPermit, Fault> {
-    let permit = timeout(ADMISSION_TIMEOUT, ctx.tunnels.admit()).await;
-    permit.map_err(|_| {
+pub(super) async fn admit(
+    ctx: &ServiceCtx,
+    client: Option<SocketAddr>,
+) -> Result<ClientPermit, Fault> {
+    let claimant = Claimant::new(Door::Program, client.map(|at| at.ip()));
+    // A client that waits holds up the listener's backlog, which only this machine may do.
+    let permit = if client.is_none() || claimant.is_localhost() {
+        timeout(ADMISSION_TIMEOUT, ctx.tunnels.admit(claimant))
+            .await
+            .ok()
+    } else {
+        ctx.tunnels.try_admit(claimant)
+    };
+    permit.ok_or_else(|| {
         Fault::new(Code::Quota, "this node has reached its limit on clients")
             .help("raise limits.clients, or the limit that the node's log names")
             .retry_ms(RETRY_MS)

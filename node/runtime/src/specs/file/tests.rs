@@ -25,7 +25,7 @@ fn store(file: &mut SpecFile, apps: &[App]) -> Option<StorageProblem> {
     let plan = file.plan(known, [owner_of(&[1; 32])].into());
     let needed = plan.overlays();
     let signed = apps.iter().filter(|app| needed.contains(&app.overlay));
-    let signed = signed.map(|app| (app.overlay, (app.spec.version, app.signed.encode())));
+    let signed = signed.map(|app| (app.overlay, (app.precedence(), app.signed.encode())));
     file.write(&plan, signed.collect()).unwrap();
     plan.problem()
 }

@@ -77,15 +77,17 @@ pub(crate) async fn clock_ahead(bed: &mut Bed, limit: Duration) -> anyhow::Resul
 
 pub(crate) async fn upnp(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
     require("miniupnpd")?;
-    bed.build(2, Line::V4, &[Home::new("a", SamePort, 1)])?;
+    // Both nodes listen at the same ports, so one needs other outer ones.
+    bed.build(2, Line::V4, &[Home::new("a", SamePort, 2)])?;
     bed.start_all().await?;
     sleep(ROUTER_BOOT).await;
     let _router = start_upnp(bed)?;
     let took = bed
         .lasts(limit, Duration::ZERO, |_, status| reports(status, true))
         .await?;
-    ensure!(mappings(bed)? == 2, "TCP and UDP are not both mapped");
+    ensure!(mappings(bed)? == 4, "TCP and UDP are not both mapped");
     bed.stop("a1").await?;
+    bed.stop("a2").await?;
     ensure!(mappings(bed)? == 0, "mappings outlive the node");
     Ok(took)
 }

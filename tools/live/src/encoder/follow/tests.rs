@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::*;
-use crate::encoder::manifest::Resource;
+use crate::encoder::manifest::{ByteRange, Resource};
 
 /// Follows an encoder with segments of 2 s.
 struct Trial {
@@ -11,6 +11,8 @@ struct Trial {
     now: Instant,
     prefix: &'static str,
     content: &'static str,
+    /// Whether the segments are ranges of one file, and each playlist starts at number 0.
+    is_single_file: bool,
 }
 
 impl Trial {
@@ -21,6 +23,7 @@ impl Trial {
             now: Instant::now(),
             prefix: "a",
             content: "a",
+            is_single_file: false,
         };
         trial.list(0, numbers);
         trial
@@ -38,7 +41,18 @@ impl Trial {
             duration_ms: 2_000,
             ..ListedSegment::default()
         };
-        let entries: Vec<ListedSegment> = numbers.map(entry).collect();
+        let mut entries: Vec<ListedSegment> = numbers.map(entry).collect();
+        for (number, entry) in (0..).zip(&mut entries).filter(|_| self.is_single_file) {
+            entry.media = Resource {
+                uri: "all.ts".to_owned(),
+                range: Some(ByteRange {
+                    offset: 100 * entry.sequence,
+                    length: 100,
+                }),
+            };
+            entry.sequence = number;
+        }
+        let entries = self.follower.renumbered(&entries);
         let data = self.content.as_bytes();
         let mut taken = Vec::new();
         while let Some(step) = self.follower.step(self.now, &entries) {
@@ -114,4 +128,19 @@ fn identical_restart_shows_when_the_playlist_grows() {
     let mut trial = Trial::after(0..4);
     assert_eq!(trial.list(500, 0..1), []);
     assert_eq!(trial.list(2_000, 0..2), [(1, 0), (1, 1)]);
+}
+
+#[test]
+fn takes_each_range_of_a_single_file_once() {
+    let mut trial = Trial::after(0..0);
+    trial.is_single_file = true;
+    assert_eq!(trial.list(0, 0..3).len(), 3);
+    assert_eq!(trial.list(2_000, 1..4), [(0, 3)]);
+    assert_eq!(trial.list(100, 1..4), []);
+    assert_eq!(trial.list(4_000, 3..6), [(0, 4), (0, 5)]);
+    assert_eq!(
+        trial.list(2_000, 0..1),
+        [(1, 0)],
+        "the encoder has restarted"
+    );
 }

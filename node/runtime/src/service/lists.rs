@@ -1,7 +1,8 @@
-//! `gateway.add` and `gateway.remove`, two keys of `node.limit_set` that edit `gateway_added`.
+//! The keys of `node.limit_set` that edit a list: `gateway.add` and `gateway.remove`, `ban.add` and
+//! `ban.remove`. Clients that rewrite a whole list would undo each other's changes.
 
 use opus_config::{Gate, GateUrl, keys};
-use opus_ipc::message::{Code, Fault, LimitsSet, NodeLimitSet};
+use opus_ipc::message::{Code, Fault, LimitsSet, NodeLimitSet, Role};
 use tokio::sync::Mutex;
 
 use super::{config, ctx::ServiceCtx};
@@ -14,6 +15,8 @@ pub(super) async fn set(ctx: &ServiceCtx, params: NodeLimitSet) -> Result<Limits
     match Vec::from_iter(&params.values)[..] {
         [(key, entry)] if key == "gateway.add" => add(ctx, entry).await,
         [(key, url)] if key == "gateway.remove" => remove(ctx, url).await,
+        [(key, app)] if key == "ban.add" => ban(ctx, app, true).await,
+        [(key, app)] if key == "ban.remove" => ban(ctx, app, false).await,
         _ => config::set_limits(ctx, params).await,
     }
 }
@@ -49,6 +52,22 @@ async fn remove(ctx: &ServiceCtx, url: &str) -> Result<LimitsSet, Fault> {
         return Err(fault);
     }
     store(ctx, &gates).await
+}
+
+async fn ban(ctx: &ServiceCtx, app: &str, is_banned: bool) -> Result<LimitsSet, Fault> {
+    let key = keys::HOSTING_BANNED.name;
+    let _editing = EDITING.lock().await;
+    let settings = config::show(ctx, Role::Admin).await?;
+    let listed = settings
+        .get(key)
+        .and_then(|setting| setting.value.as_array());
+
+    let mut banned = listed.cloned().unwrap_or_default();
+    banned.retain(|other| other != app);
+    banned.extend(is_banned.then(|| app.into()));
+
+    let values = [(key.to_owned(), serde_json::Value::from(banned).to_string())].into();
+    config::set_limits(ctx, NodeLimitSet { values }).await
 }
 
 fn invalid(cause: String) -> Fault {

@@ -1,0 +1,266 @@
+//! Each command that changes a running node is killed after each of its requests, run twice at
+//! once, and run between a start and a crash. A site must stay in service throughout.
+
+use std::{fs, io, process::Stdio};
+
+use opus_apps::PeerName;
+use opus_core::NodeId;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, UnixListener, UnixStream},
+};
+
+use crate::bench::{Bench, Namespaces, Node, TCP, assert_has, code, printed, serves, until};
+
+/// Later requests only poll.
+const REQUESTS_MAX: usize = 14;
+
+/// A command and its effect. `#` stands for a fresh number, `PEER` for a peer id that follows from
+/// it, and `OWNER` for the owner.
+#[derive(Clone, Copy)]
+struct ChangeCase {
+    /// The commands that it needs first.
+    before: &'static [&'static str],
+    command: &'static str,
+    /// The command that shows the effect.
+    query: &'static str,
+    /// Words in its output. With a leading `!`, they must be missing.
+    shows: &'static str,
+}
+
+const fn case(
+    before: &'static [&'static str],
+    command: &'static str,
+    query: &'static str,
+    shows: &'static str,
+) -> ChangeCase {
+    ChangeCase {
+        before,
+        command,
+        query,
+        shows,
+    }
+}
+
+const BAN: &str = "app ban x#.OWNER";
+const PIN: &str = "name x# x#.OWNER";
+const GATEWAY: &str = "gateway add site http://x#.test";
+const SHARE: &str = "share 81 --name x# --keep";
+const DEPLOY_SPEC: &str = "app deploy x#.app";
+const DEPLOY_SITE: &str = "deploy www --name x# --copies 0";
+
+#[rustfmt::skip]
+const SETTINGS: [ChangeCase; 9] = [
+    case(&[], BAN, "limit", "x#."),
+    case(&[BAN], "app unban x#.OWNER", "limit", "!x#."),
+    case(&[], PIN, "name", "x#."),
+    case(&[PIN], "name x# --forget", "name", "!x#."),
+    case(&[], GATEWAY, "gateway", "x#."),
+    case(&[GATEWAY], "gateway remove http://x#.test", "gateway", "!x#."),
+    case(&[], "forward site #:80 --keep", "shares", "#:80"),
+    case(&[], "invite --label x#.", "members", "x#."),
+    case(&[], "expel PEER", "members", "PEER"),
+];
+
+#[rustfmt::skip]
+const SPECS: [ChangeCase; 7] = [
+    case(&[], SHARE, "shares", "x#."),
+    case(&[SHARE], "shares stop x#", "shares", "!x#."),
+    case(&[], DEPLOY_SPEC, "app list", "x#."),
+    case(&[DEPLOY_SPEC], "app tune x# --alpha 3 --key owner.key", "app show x#", ":3000"),
+    case(&[DEPLOY_SPEC], "app retire x#", "app show x#", "\"retired\":true"),
+    case(&[], "app revoke guarded --node PEER --key owner.key", "app show guarded", "PEER"),
+    case(&[], DEPLOY_SITE, "app show x#", "\"ready\":true"),
+];
+
+struct ChangedNode {
+    node: Node,
+    bench: Bench,
+    owner: String,
+    last_number: u32,
+}
+
+impl ChangedNode {
+    fn fill(&self, text: &str, number: u32) -> String {
+        let peer = PeerName(NodeId::from_index(number)).to_string();
+        text.replace('#', &number.to_string())
+            .replace("OWNER", &self.owner)
+            .replace("PEER", &peer)
+    }
+
+    fn line(&self, text: &str, number: u32) -> String {
+        format!("--socket n/s {}", self.fill(text, number))
+    }
+
+    /// Returns the number for another run of the command.
+    async fn prepare(&mut self, case: ChangeCase) -> u32 {
+        self.last_number += 1;
+        let number = self.last_number;
+        let spec = format!("name = \"x{number}\"\nkind = \"multicast\"\nversion = 1\n");
+        self.bench.sign(&format!("x{number}"), &spec).await;
+        for command in case.before {
+            self.bench.text(&self.line(command, number)).await;
+        }
+        number
+    }
+
+    async fn await_effect(&self, case: ChangeCase, number: u32) {
+        let query = self.line(case.query, number);
+        let words = self.fill(case.shows.trim_start_matches('!'), number);
+        until(&self.line(case.command, number), async || {
+            let shown = self.bench.json(&query).await.to_string();
+            shown.contains(&words) != case.shows.starts_with('!')
+        })
+        .await;
+        serves(80, "up").await;
+    }
+
+    /// Kills the command once the node has `count` requests. Returns whether it had ended before.
+    async fn run_until(&self, line: &str, count: usize) -> bool {
+        drop(fs::remove_file(self.bench.path("n/cut")));
+        let listener = UnixListener::bind(self.bench.path("n/cut")).unwrap();
+        let mut command = self.bench.command(&line.replace("n/s", "n/cut"));
+        let mut child = command
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
+
+        let pass_on = async {
+            let (mut from_command, mut to_command) = listener.accept().await?.0.into_split();
+            let (mut from_node, mut to_node) =
+                UnixStream::connect(&self.node.socket).await?.into_split();
+            tokio::spawn(async move { tokio::io::copy(&mut from_node, &mut to_command).await });
+            for _ in 0..count {
+                let length = from_command.read_u32().await?;
+                to_node.write_u32(length).await?;
+                tokio::io::copy(&mut (&mut from_command).take(length.into()), &mut to_node).await?;
+            }
+            io::Result::Ok(())
+        };
+        if pass_on.await.is_ok() {
+            child.kill().await.unwrap();
+            return false;
+        }
+        assert!(child.wait().await.unwrap().success(), "{line}");
+        true
+    }
+
+    async fn check(&mut self, case: ChangeCase) {
+        // The first request is the greeting.
+        for count in 2..=REQUESTS_MAX {
+            let number = self.prepare(case).await;
+            let line = self.line(case.command, number);
+            let has_ended = self.run_until(&line, count).await;
+            if !has_ended {
+                // This fails if the first run has had its effect.
+                self.bench.run(&line).await;
+            }
+            self.await_effect(case, number).await;
+            if has_ended {
+                break;
+            }
+        }
+
+        let numbers = [self.prepare(case).await, self.prepare(case).await];
+        let [first, second] = numbers.map(|number| self.line(case.command, number));
+        self.restart().await;
+        tokio::join!(self.bench.text(&first), self.bench.text(&second));
+        self.restart().await;
+        for number in numbers {
+            self.await_effect(case, number).await;
+        }
+    }
+
+    async fn restart(&mut self) {
+        self.node.kill().await;
+        self.node.start().await;
+    }
+}
+
+async fn check_all(cases: &[ChangeCase]) {
+    if !Namespaces::NETWORK.enter().await {
+        return;
+    }
+    let bench = Bench::new();
+    let server = TcpListener::bind("127.0.0.1:81").await.unwrap();
+    tokio::spawn(async move { while server.accept().await.is_ok() {} });
+    let command = bench.command(&format!(
+        "create --socket n/s --data-dir n/d --listen {TCP}"
+    ));
+    let node = Node::new(command, bench.path("n")).started().await;
+
+    let guarded = bench
+        .deploy("n", "guarded", "service", "[access]\nserve = \"owner\"\n")
+        .await;
+    fs::copy(
+        bench.path("owner.key"),
+        bench.path(".config/opus/owner.key"),
+    )
+    .unwrap();
+    bench.replace("www/index.html", "up");
+    bench
+        .text("--socket n/s deploy www --name site --copies 0")
+        .await;
+    bench
+        .text("--socket n/s gateway add site http://site.test")
+        .await;
+
+    let owner = guarded.split_once('.').unwrap().1.to_owned();
+    let mut changed = ChangedNode {
+        node,
+        bench,
+        owner,
+        last_number: 2_000,
+    };
+    for &case in cases {
+        changed.check(case).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changes_of_settings_survive_interruptions() {
+    check_all(&SETTINGS).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changes_of_specs_survive_interruptions() {
+    check_all(&SPECS).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rival_specs_of_a_partition_have_one_lasting_winner() {
+    let bench = Bench::new();
+    let mut loser = bench.local("a", "").await;
+    let winner = bench.local("b", "").await;
+    bench.deploy("a", "db", "service", "").await;
+    bench
+        .deploy(
+            "b",
+            "db",
+            "service",
+            "[access]\nserve = \"owner\"\nconnect = \"owner\"\n",
+        )
+        .await;
+
+    let bridge = bench
+        .join(
+            "c",
+            &winner,
+            &format!("--bootstrap {}", loser.address("/tcp/").await),
+        )
+        .await;
+    until("the loser is told", async || {
+        let output = bench.run("--socket a/s doctor").await;
+        code(&output) == 5 && printed(&output).contains("also deployed at another node")
+    })
+    .await;
+
+    drop((winner, bridge));
+    loser.stop().await;
+    loser.start().await;
+    assert_has(
+        &bench.json("--socket a/s app show db").await.to_string(),
+        r#""connect":"owner""#,
+    );
+}
