@@ -91,8 +91,9 @@ fn listen(bound: Option<TcpListener>, address: SocketAddr, is_open: bool) -> Opt
 }
 
 async fn accept(listener: &TcpListener, entrance: &Entrance, tunnels: &Tunnels) {
+    let is_local = listener.local_addr().is_ok_and(|at| at.ip().is_loopback());
     while let Ok((client, address)) = tunnels.accept(listener).await {
-        let Some(turn) = line_up(tunnels, Claimant::visitor(address.ip())).await else {
+        let Some(turn) = line_up(tunnels, Claimant::visitor(address.ip()), is_local).await else {
             continue;
         };
 
@@ -127,9 +128,10 @@ async fn accept(listener: &TcpListener, entrance: &Entrance, tunnels: &Tunnels) 
 async fn line_up(
     tunnels: &Tunnels,
     claimant: Claimant,
+    is_local_port: bool,
 ) -> Option<BoxFuture<'static, io::Result<ClientPermit>>> {
-    // Clients on this machine wait in the listener's backlog, which is longer than the queue.
-    let permit = if claimant.is_localhost() {
+    // A port for this machine alone uses the listener's backlog, which is longer than the queue.
+    let permit = if is_local_port && claimant.is_localhost() {
         Some(tunnels.admit(claimant).await)
     } else {
         tunnels.try_admit(claimant)

@@ -50,12 +50,14 @@ pub struct Precedence {
 }
 
 impl App {
-    /// Returns its place among the application's specs. In a tie, the spec that admits fewer nodes
-    /// wins, and otherwise the signature decides.
+    /// Returns its place among the application's specs. In a tie, hosted content wins, because
+    /// holders would delete it. Next is the spec that admits fewer nodes, and last the signature.
     pub fn precedence(&self) -> Precedence {
         let spec = &self.spec;
         let mut bytes: [u8; 8] = *self.signed.sig.first_chunk().expect("it has 64 bytes");
-        bytes[0] = u8::from(spec.is_private()) << 1 | u8::from(spec.retired);
+        bytes[0] = u8::from(spec.content.is_some()) << 2
+            | u8::from(spec.is_private()) << 1
+            | u8::from(spec.retired);
         bytes[1] = spec.serial().try_into().unwrap_or(u8::MAX);
         bytes[2] = spec.revoked.len().try_into().unwrap_or(u8::MAX);
 

@@ -372,10 +372,21 @@ impl Forward {
     /// Makes the next frame of the local `flow` start a new message, even if the previous one is
     /// unfinished. Sinks then see a gap. Detaching the source implies this.
     pub fn abandon_message(&mut self, flow: FlowId) {
-        let slot = self.slots.get(&flow.overlay);
-        if let Some(overlay) = slot.and_then(|&slot| self.overlays[slot as usize].as_mut()) {
-            overlay.abandon_message(flow);
+        if let Some(local) = self.local_source(flow) {
+            local.continues[flow.flow as usize] = false;
         }
+    }
+
+    /// Marks the next frame of the local `flow` as part of a stream that began before a restart.
+    pub fn continue_stream(&mut self, flow: FlowId) {
+        if let Some(local) = self.local_source(flow) {
+            local.is_midstream[flow.flow as usize] = true;
+        }
+    }
+
+    fn local_source(&mut self, flow: FlowId) -> Option<&mut crate::source::LocalSource> {
+        let slot = *self.slots.get(&flow.overlay)?;
+        self.overlays[slot as usize].as_mut()?.local_source(flow)
     }
 
     /// The id of this node.

@@ -238,7 +238,7 @@ macro_rules! for_each_added_method {
             OverlayTree, "overlay.tree", App, OverlayShow, Reply<OverlayTree>;
             NodePing, "node.ping", App, NodePing, Reply<Pinged>;
             NodeRelay, "node.relay", App, Empty, Reply<RelayStatus>;
-            AppRefresh, "app.refresh", App, AppRefresh, Reply<Empty>;
+            AppRefresh, "app.refresh", App, AppRefresh, Reply<Refreshed>;
         }
     };
 }

@@ -100,7 +100,7 @@ pub const ADDED_TYPES: &[BodyTypes] = &[
     types::<message::OverlayShow, message::survey::OverlayTree>("overlay.tree"),
     types::<message::survey::NodePing, message::survey::Pinged>("node.ping"),
     types::<message::Empty, message::relay::RelayStatus>("node.relay"),
-    types::<message::refresh::AppRefresh, message::Empty>("app.refresh"),
+    types::<message::refresh::AppRefresh, message::refresh::Refreshed>("app.refresh"),
 ];
 
 /// Returns the name and content of each file, sorted by name.

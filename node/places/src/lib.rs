@@ -137,6 +137,11 @@ impl Places {
 }
 
 impl HeldPlace {
+    /// Is cancelled when another client takes the place.
+    pub const fn displaced(&self) -> &CancellationToken {
+        &self.displaced
+    }
+
     /// Runs `work`. Errors: its own, or another client has taken the place first.
     pub async fn during<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         let cause = "a limit is reached, and this client has more than its share";

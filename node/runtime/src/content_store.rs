@@ -187,9 +187,9 @@ impl ContentStore {
         let mut room = self.room();
         if self.state.used_bytes() > self.state.limit_bytes() {
             // The operator has lowered the limit.
-            let foreign = self.copies.iter_mut().filter(|(id, _)| {
+            let foreign = self.copies.iter_mut().filter(|(id, copy)| {
                 apps.get(id)
-                    .is_some_and(|it| it.terms.duty != HolderDuty::Origin)
+                    .map_or(!copy.is_uploaded, |it| it.terms.duty != HolderDuty::Origin)
             });
             if let Some((_, largest)) = foreign.max_by_key(|it| it.1.used_bytes) {
                 largest.evict(now);

@@ -16,11 +16,16 @@ use opus_content::PieceDir;
 use opus_core::{OverlayId, Time};
 use opus_fetch::{Digest, spread};
 use opus_ipc::message::ContentReport;
+use opus_places::{Claimant, HeldPlace, Places};
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// The wait for a piece from another holder: 20 s.
 const OBTAIN_POLLS: u32 = 400;
 const OBTAIN_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The connections that a hosted replica serves at once. It cannot tell the node's clients apart.
+const CONNECTIONS_MAX: usize = 512;
+const PLACE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An application that this node must attach as a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,6 +78,8 @@ pub(crate) struct RunState {
     pub(crate) report: Option<(Time, ContentReport)>,
     /// The counters of all processes so far.
     pub(crate) totals: ContentReport,
+    /// The node's connections to the replica.
+    connections: Places,
 }
 
 impl RunState {
@@ -115,6 +122,17 @@ impl Hosting {
             }
         }
         false
+    }
+
+    /// Waits for a place among the connections of a replica. `None`: `app` is not hosted here.
+    pub(crate) async fn admit(&self, app: OverlayId, claimant: Claimant) -> Option<HeldPlace> {
+        let places = self.state().runs.get(&app)?.connections.clone();
+        loop {
+            if let Some(place) = places.take(claimant, CONNECTIONS_MAX) {
+                return Some(place);
+            }
+            tokio::time::sleep(PLACE_INTERVAL).await;
+        }
     }
 
     /// The last release that was prepared successfully.

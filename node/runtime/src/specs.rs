@@ -132,7 +132,15 @@ impl Specs {
 
     /// Stores the pinned names now. Waits at most 2 s, and returns any failure.
     pub async fn flush_names(&self, handle: &Handle) -> Option<StorageProblem> {
-        drop(timeout(FLUSH_LIMIT, self.store_names(handle)).await);
+        if timeout(FLUSH_LIMIT, self.store_names(handle))
+            .await
+            .is_err()
+        {
+            return Some(StorageProblem {
+                cause: "the disk is slow to store the pinned names".to_owned(),
+                fix: "opus-node doctor",
+            });
+        }
         lock(&self.0.names_problem).clone()
     }
 

@@ -389,7 +389,16 @@ impl Deployment<'_> {
                         .as_ref()
                         .is_some_and(|content| content.current == self.release)
                     {
-                        set_release(spec, previous, node, Rollout::Pending).previous = None;
+                        let content = set_release(spec, previous, node, Rollout::Pending);
+                        content.previous = None;
+                        // The earlier origin may have the only copy.
+                        if let Some(earlier) = self.before.content_with(previous)
+                            && self.args.host.is_empty()
+                            && !self.picks_hosts
+                        {
+                            content.node = earlier.node;
+                            content.hosts.clone_from(&earlier.hosts);
+                        }
                     }
                 })
                 .await?;

@@ -138,7 +138,7 @@ impl Owner {
 
         match confirm(client, &app, &spec).await {
             None => Ok(OwnedApp { app, spec }),
-            Some(rival) if rival.retired || spec.content.is_some() => {
+            Some(rival) if rival.retired || release_of(&rival) != release_of(&spec) => {
                 Err(overruled(&app, spec.version))
             }
             Some(rival) => existing(app, rival, spec.kind),
@@ -175,7 +175,10 @@ impl Owner {
                 Ok(_) => match confirm(client, &app.app, &next).await {
                     None => next,
                     // Two releases cannot be merged, and the node drops the loser's upload.
-                    Some(_) if next.content != app.spec.content => {
+                    Some(rival)
+                        if next.content != app.spec.content
+                            && release_of(&rival) != release_of(&next) =>
+                    {
                         return Err(overruled(&app.app, next.version));
                     }
                     Some(rival) => rival,
@@ -263,6 +266,10 @@ async fn fetch(client: &Client, app: &str, patience: Duration) -> Result<Option<
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+fn release_of(spec: &Spec) -> Option<opus_apps::Release> {
+    spec.content.as_ref().map(|content| content.current)
 }
 
 /// Accepts a deployed application in place of a new one of kind `wanted`.

@@ -26,7 +26,7 @@ const RIVAL_TIME: Duration = Duration::from_millis(50);
 /// Waits until the node has the network's spec of `app`. Errors: it reaches no other node.
 pub(super) async fn catch_up(client: &Client, app: &str) -> Result<(), Failure> {
     let refreshed = retry(NETWORK_TIMEOUT, || client.refresh(app)).await;
-    refreshed.map_err(|error| {
+    refreshed.map(drop).map_err(|error| {
         let mut failure = Failure::from(error);
         failure.message += "; nothing has changed";
         failure
@@ -39,10 +39,10 @@ pub(super) async fn try_to_catch_up(client: &Client, app: &str) {
 }
 
 /// Waits until other nodes have the `spec` that was just deployed, and warns if none answers.
-/// Returns the spec that is in force instead, if another machine has taken the same version.
+/// Returns the spec that is in force instead, if another update has displaced it.
 pub(super) async fn confirm(client: &Client, app: &str, spec: &Spec) -> Option<Spec> {
     let started = Instant::now();
-    if client.refresh(app).await.is_ok() {
+    if client.refresh(app).await.is_ok_and(|reply| !reply.isolated) {
         sleep(RIVAL_TIME + started.elapsed()).await;
     } else {
         warn(&format!(
@@ -60,13 +60,11 @@ pub(super) async fn confirm(client: &Client, app: &str, spec: &Spec) -> Option<S
         warn(&format!("{cause}; {fix}"));
     }
 
-    spec_of(client, app)
-        .await
-        .filter(|known| known.version == spec.version && known != spec)
+    spec_of(client, app).await.filter(|known| known != spec)
 }
 
 pub(super) fn overruled(app: &str, version: u64) -> Failure {
-    let message = format!("another node has deployed version {version} of {app} too, and has won");
+    let message = format!("another update of {app} has displaced this version {version}");
     Failure::failed(message).help("repeat this update, with the next version")
 }
 

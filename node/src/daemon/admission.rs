@@ -149,10 +149,7 @@ pub(super) fn enter_network(
     let Some(scope) = NetworkScope::of(dir, config) else {
         return Ok(());
     };
-    if let Some(aside) = scope
-        .enter(started_by)
-        .map_err(system("change the network"))?
-    {
+    if let Some(aside) = scope.enter().map_err(system("change the network"))? {
         tracing::warn!(
             "the applications, kept shares and content of the previous network are now in {}; \
              they return when this node does",

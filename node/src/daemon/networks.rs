@@ -17,7 +17,7 @@ use opus_config::{
 use opus_member::ClosedNetwork;
 use opus_runtime::admission::FILE_PREFIX;
 
-use super::StartedBy;
+use crate::invite::KEY_FILE;
 
 const FILE: &str = "network";
 const DIR: &str = "networks";
@@ -45,6 +45,8 @@ pub(super) struct NetworkScope {
     name: String,
     /// Its name if it had no network key.
     unclosed_name: String,
+    /// Whether the shared key comes from an invitation.
+    is_invited: bool,
 }
 
 impl NetworkScope {
@@ -73,16 +75,21 @@ impl NetworkScope {
 
         Some(Self {
             dir: dir.clone(),
+            is_invited: config
+                .net
+                .psk_file
+                .as_ref()
+                .is_some_and(|path| path.ends_with(KEY_FILE)),
             name: closed_name.unwrap_or_else(|| unclosed_name.clone()),
             unclosed_name,
         })
     }
 
     /// Puts this network's state in place. Returns the place of other state that it has set aside.
-    pub(super) fn enter(&self, started_by: &StartedBy) -> io::Result<Option<PathBuf>> {
+    pub(super) fn enter(&self) -> io::Result<Option<PathBuf>> {
         let mut owner = self.owner();
         let mut aside = None;
-        if owner != self.name && !self.may_inherit(&owner, started_by) {
+        if owner != self.name && !self.may_inherit(&owner) {
             let stored = self.aside_dir(&owner);
             state::create_dir(&stored)?;
             move_state(self.dir.path(), &stored)?;
@@ -115,10 +122,10 @@ impl NetworkScope {
     }
 
     /// Whether this network may take over the state of `owner`.
-    fn may_inherit(&self, owner: &str, started_by: &StartedBy) -> bool {
+    fn may_inherit(&self, owner: &str) -> bool {
         // An operator who replaces the shared key in the settings means the same network.
         let has_new_key =
-            owner.starts_with(KEYED) && self.name != OPEN && !matches!(started_by, StartedBy::Join);
+            owner.starts_with(KEYED) && self.name.starts_with(KEYED) && !self.is_invited;
         let admits_fewer = owner == OPEN || owner == self.unclosed_name;
         (has_new_key || admits_fewer) && !self.aside_dir(&self.name).exists()
     }
@@ -201,6 +208,7 @@ mod tests {
     const FAMILY: &str = "closed-000000000000000a";
     const CLUB: &str = "closed-000000000000000b";
     const OFFICE: &str = "keyed-000000000000000c";
+    const REKEYED: &str = "keyed-000000000000000e";
     const LAB: &str = "keyed-000000000000000d";
 
     fn scope(dir: &Path, name: &str) -> NetworkScope {
@@ -208,12 +216,13 @@ mod tests {
             dir: StateDir::open(dir).unwrap(),
             name: name.to_owned(),
             unclosed_name: OPEN.to_owned(),
+            is_invited: name != REKEYED,
         }
     }
 
     /// Enters a network, and returns the network that wrote the specs found there.
-    fn visit(dir: &Path, name: &str, started_by: &StartedBy) -> Option<String> {
-        scope(dir, name).enter(started_by).unwrap();
+    fn visit(dir: &Path, name: &str) -> Option<String> {
+        scope(dir, name).enter().unwrap();
         scope(dir, name).record().unwrap();
         let found = fs::read_to_string(dir.join("specs")).ok();
         fs::write(dir.join("specs"), name).unwrap();
@@ -225,19 +234,19 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let networks = [FAMILY, CLUB, OFFICE, LAB, OPEN];
         for name in networks {
-            assert_eq!(visit(dir.path(), name, &StartedBy::Join), None, "{name}");
+            assert_eq!(visit(dir.path(), name), None, "{name}");
         }
         for name in networks {
-            assert_eq!(visit(dir.path(), name, &StartedBy::Join).unwrap(), name);
+            assert_eq!(visit(dir.path(), name).unwrap(), name);
         }
     }
 
     #[test]
     fn closing_a_network_or_changing_its_key_keeps_the_state() {
-        for (old, new) in [(OPEN, FAMILY), (OPEN, OFFICE), (OFFICE, LAB)] {
+        for (old, new) in [(OPEN, FAMILY), (OPEN, OFFICE), (OFFICE, REKEYED)] {
             let dir = tempfile::tempdir().unwrap();
-            visit(dir.path(), old, &StartedBy::Run);
-            assert_eq!(visit(dir.path(), new, &StartedBy::Run).unwrap(), old);
+            visit(dir.path(), old);
+            assert_eq!(visit(dir.path(), new).unwrap(), old);
         }
     }
 
@@ -245,9 +254,9 @@ mod tests {
     fn refused_join_loses_nothing() {
         for home in [OPEN, FAMILY] {
             let dir = tempfile::tempdir().unwrap();
-            visit(dir.path(), home, &StartedBy::Run);
-            scope(dir.path(), CLUB).enter(&StartedBy::Join).unwrap();
-            assert_eq!(visit(dir.path(), home, &StartedBy::Run).unwrap(), home);
+            visit(dir.path(), home);
+            scope(dir.path(), CLUB).enter().unwrap();
+            assert_eq!(visit(dir.path(), home).unwrap(), home);
         }
     }
 
@@ -260,7 +269,7 @@ mod tests {
             fs::write(dir.path().join("member-000000000000000a"), "").unwrap();
             fs::write(dir.path().join("shares.previous"), "").unwrap();
 
-            scope(dir.path(), next).enter(&StartedBy::Run).unwrap();
+            scope(dir.path(), next).enter().unwrap();
             for file in ["content", "shares.previous"] {
                 assert_eq!(
                     [dir.path(), &stored].map(|dir| dir.join(file).exists()),

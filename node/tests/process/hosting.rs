@@ -416,3 +416,28 @@ async fn holder_replaces_the_damaged_pieces_and_code_of_a_component() {
     owner.stop().await;
     assert!(get(&bench, "b", "", "/").await.ends_with(b"hello"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_copy_outlasts_failed_updates_from_another_node() {
+    let bench = with_site();
+    let [_a, mut b] = bench.nodes(["a", "b"], "").await;
+    bench.json(&format!("{DEPLOY} --copies 0")).await;
+
+    bench.replace("broken", BROKEN);
+    bench
+        .fails(
+            "--socket b/s deploy broken --name site",
+            1,
+            "previous content stays",
+        )
+        .await;
+    assert!(get(&bench, "a", "", "/").await.ends_with(b"one"));
+
+    bench.replace("www/index.html", "two");
+    bench.json("--socket b/s deploy www --name site").await;
+    b.stop().await;
+    bench
+        .json("--socket a/s deploy --rollback --name site")
+        .await;
+    assert!(get(&bench, "a", "", "/").await.ends_with(b"one"));
+}

@@ -63,13 +63,14 @@ const SETTINGS: [ChangeCase; 9] = [
 ];
 
 #[rustfmt::skip]
-const SPECS: [ChangeCase; 7] = [
+const SPECS: [ChangeCase; 8] = [
     case(&[], SHARE, "shares", "x#."),
     case(&[SHARE], "shares stop x#", "shares", "!x#."),
     case(&[], DEPLOY_SPEC, "app list", "x#."),
     case(&[DEPLOY_SPEC], "app tune x# --alpha 3 --key owner.key", "app show x#", ":3000"),
     case(&[DEPLOY_SPEC], "app retire x#", "app show x#", "\"retired\":true"),
     case(&[], "app revoke guarded --node PEER --key owner.key", "app show guarded", "PEER"),
+    case(&[DEPLOY_SPEC], "app update next#.app", "app show x#", "\"version\":2"),
     case(&[], DEPLOY_SITE, "app show x#", "\"ready\":true"),
 ];
 
@@ -98,6 +99,9 @@ impl ChangedNode {
         let number = self.last_number;
         let spec = format!("name = \"x{number}\"\nkind = \"multicast\"\nversion = 1\n");
         self.bench.sign(&format!("x{number}"), &spec).await;
+        self.bench
+            .sign(&format!("next{number}"), &spec.replace("= 1", "= 2"))
+            .await;
         for command in case.before {
             self.bench.text(&self.line(command, number)).await;
         }

@@ -93,14 +93,10 @@ impl OpenOverlay {
         Ok(sent)
     }
 
-    /// Makes the next frame of the local flow `id` start a new message.
-    pub(crate) fn abandon_message(&mut self, id: FlowId) {
-        let stream = self
-            .own_at(id)
-            .and_then(|at| self.streams[at.stream as usize].as_mut());
-        if let Some(local) = stream.and_then(|stream| stream.local.as_mut()) {
-            local.continues[id.flow as usize] = false;
-        }
+    /// The program that sends the local flow `id`.
+    pub(crate) fn local_source(&mut self, id: FlowId) -> Option<&mut LocalSource> {
+        let at = self.own_at(id)?;
+        self.streams[at.stream as usize].as_mut()?.local.as_mut()
     }
 
     /// Next sequence number of flow `id`, if its source is attached here.

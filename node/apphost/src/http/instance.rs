@@ -175,7 +175,8 @@ async fn supervise(
         tokio::select! {
             biased;
             result = &mut metered => return result,
-            never = &mut turn => match never {},
+            // Before its response, an instance is likely to grow again.
+            never = &mut turn, if limit == PAUSE_MAX => match never {},
             Ok(()) = patience.changed() => {}
             () = sleep(limit) => bail!("timeout: it sent nothing for {limit:?}"),
         }

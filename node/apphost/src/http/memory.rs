@@ -2,7 +2,7 @@
 //!
 //! Small allocations share a pool. An instance that needs more takes its bytes from the reserve.
 //! Only the instance that has the *turn* may do so, because several that each hold a part would
-//! wait for each other. It passes the turn on when it stops growing, as during a long download.
+//! wait for each other. It passes the turn on when it has responded and stopped growing.
 //!
 //! Initial memory is not counted, since it is shared until written. The node's limit on the process
 //! covers a guest that rewrites all of it.

@@ -23,7 +23,7 @@ const STAMP: FileKind = FileKind {
     bytes_max: 24,
 };
 /// The most starts by which a lost count may have been ahead of the clock.
-const LEAD_MAX: u64 = 2_000;
+const LEAD_MAX: u64 = 900;
 const STARTS_PER_S_MAX: u64 = 3;
 
 /// Sequence numbers are `boots << 40 | n`, which leaves 24 bits: one boot per second for half a

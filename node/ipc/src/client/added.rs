@@ -13,7 +13,7 @@ use crate::{
         Shares, TunnelOpen, TunnelOpened, TunnelPermit,
         frame::Named,
         network::{NetworkUpdate, NetworkView},
-        refresh::{AppRefresh, REFRESH_FEATURE},
+        refresh::{AppRefresh, REFRESH_FEATURE, Refreshed},
         relay::RelayStatus,
         survey::{NodePing, OverlayTree, Pinged},
     },
@@ -91,20 +91,18 @@ impl Client {
     /// Call it before signing a version. A node without the feature only gets a second to start.
     ///
     /// Errors: `unavailable` while the node reaches none of its network.
-    pub async fn refresh(&self, app: &str) -> Result<(), CallError> {
+    pub async fn refresh(&self, app: &str) -> Result<Refreshed, CallError> {
         if self.has_feature(REFRESH_FEATURE) {
             let params = AppRefresh {
                 app: app.to_owned(),
             };
-            let Empty {} = self.call_added(AddedMethod::AppRefresh, &params).await?;
-        } else {
-            let age_ms = self.call(&crate::message::NodeStatus {}).await?.uptime_ms;
-            tokio::time::sleep(std::time::Duration::from_millis(
-                1_000_u64.saturating_sub(age_ms),
-            ))
-            .await;
+            return self.call_added(AddedMethod::AppRefresh, &params).await;
         }
-        Ok(())
+
+        let age_ms = self.call(&crate::message::NodeStatus {}).await?.uptime_ms;
+        let rest = std::time::Duration::from_millis(1_000_u64.saturating_sub(age_ms));
+        tokio::time::sleep(rest).await;
+        Ok(Refreshed::default())
     }
 
     /// Calls `node.relay`.

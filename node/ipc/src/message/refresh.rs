@@ -15,4 +15,13 @@ pub struct AppRefresh {
     pub app: String,
 }
 
-bodies!(AppRefresh);
+/// Result of `app.refresh`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Refreshed {
+    /// No peer was asked, although the node has had some. It has no bootstrap address to wait for.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub isolated: bool,
+}
+
+bodies!(AppRefresh, Refreshed);

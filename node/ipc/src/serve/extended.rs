@@ -13,7 +13,7 @@ use crate::{
         Reported, ResolveParams, Resolved, RouteList, SendParams, Sent, ShareKeep, ShareLine,
         ShareStop, Shares, TunnelForward, TunnelOpen, TunnelPermit,
         network::{NetworkUpdate, NetworkView},
-        refresh::AppRefresh,
+        refresh::{AppRefresh, Refreshed},
         relay::RelayStatus,
         survey::{NodePing, OverlayTree, Pinged},
     },

@@ -27,6 +27,8 @@ use crate::{
 const CACHE_TIME: Duration = Duration::from_secs(300);
 /// A copy that the node must not hold stays this long, while its replica stops.
 const STOP_TIME: Duration = Duration::from_secs(1);
+/// A complete copy waits this long for a spec that the disk has lost.
+const ORPHAN_TIME: Duration = Duration::from_secs(7 * 86_400);
 /// Delay before the next attempt after a problem with the disk or the manifest.
 const RETRY_TIME: Duration = Duration::from_secs(15);
 /// The period of a replica's rates. It counts as stopped after this time without a report.
@@ -68,10 +70,12 @@ enum ListedPart {
 impl LocalCopy {
     pub(super) fn open(now: Time, path: PathBuf) -> Self {
         let dir = PieceDir::new(path);
+        let durable = DurableReleases::open(&dir);
+        let kept_until = now + durable.complete().map_or(UPLOAD_TIME, |_| ORPHAN_TIME);
         Self {
             is_uploaded: dir.path().join(UPLOADED_FILE).exists(),
             used_bytes: dir.measure(),
-            durable: DurableReleases::open(&dir),
+            durable,
             dir,
             promised_bytes: 0,
             version: Precedence::default(),
@@ -79,7 +83,7 @@ impl LocalCopy {
             choice: ReleaseChoice::NONE,
             swept: None,
             problem: None,
-            kept_until: now + UPLOAD_TIME,
+            kept_until,
             upload: PendingUpload::default(),
             watched_until: now,
             samples: Default::default(),
@@ -168,12 +172,7 @@ impl LocalCopy {
         {
             self.claim_upload(now, app);
         }
-        // The machine learns of a new origin only with this poll.
-        if is_needed || app.terms.duty == HolderDuty::Origin {
-            self.kept_until = now + CACHE_TIME;
-        } else if app.duty.is_none() {
-            self.kept_until = self.kept_until.min(now + STOP_TIME);
-        }
+        self.renew(now, app, is_needed);
         if !is_needed {
             self.choice.pause();
         }
@@ -235,6 +234,23 @@ impl LocalCopy {
             manifest: Digest(release.manifest),
             permit: app.permit.clone(),
         })
+    }
+
+    /// Sets the time for which the files stay.
+    fn renew(&mut self, now: Time, app: &HostedApp, is_needed: bool) {
+        // An update from another node may fail, and this may be the only copy to return to.
+        let mut listed = app.content.fallbacks();
+        let is_fallback = self.is_uploaded
+            && app.may_keep_upload
+            && listed.any(|release| Some(Digest(release.manifest)) == self.durable.complete());
+
+        // The machine learns of a new origin only with this poll.
+        self.kept_until = if is_needed || is_fallback || app.terms.duty == HolderDuty::Origin {
+            now + CACHE_TIME
+        } else {
+            self.kept_until
+                .min(now + app.duty.map_or(STOP_TIME, |_| CACHE_TIME))
+        };
     }
 
     fn claim_upload(&mut self, now: Time, app: &HostedApp) {

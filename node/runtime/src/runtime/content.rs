@@ -43,6 +43,8 @@ pub(crate) struct HostedApp {
     pub(crate) is_complete: bool,
     /// Whether a replica must serve before its copy is whole.
     pub(crate) is_urgent: bool,
+    /// Whether an earlier upload may stay on disk, although the owner has since used another node.
+    pub(crate) may_keep_upload: bool,
 }
 
 /// The event loop's operations on hosted content.
@@ -174,6 +176,7 @@ impl ContentControl<'_> {
             is_followed: duty != HolderDuty::Watcher
                 || !spec.retired && row.root.is_some_and(|it| it.id == ctx.me),
             must_attach: may_hold && assigned < HolderDuty::Spare && !is_relieved,
+            may_keep_upload: !is_banned && !spec.retired && !spec.revoked.contains(&ctx.me),
             is_complete: holding.is_some_and(Holding::is_complete),
             is_urgent: duty == HolderDuty::Lease
                 && content.current.kind == ContentKind::Site

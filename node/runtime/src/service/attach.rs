@@ -84,6 +84,13 @@ async fn request(
         }
     };
     let attached = attached.map_err(refused)?;
+    if let Some(after) = after
+        .filter(|after| role != Role::Sink && !super::flow_ends::precedes_first_frame(after.seq))
+    {
+        ctx.handle
+            .data()
+            .continue_stream(attached.overlay, after.src);
+    }
     let given = params.permit.as_deref().filter(|_| is_user);
     if let Some(Ok(permit)) = given.map(|it| Permit::decode(&Permit::input_bytes(it))) {
         let app = attached.app.clone();

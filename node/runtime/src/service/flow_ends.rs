@@ -267,7 +267,7 @@ impl FlowRecord {
 }
 
 /// Whether `seq` is the number before the first one of an incarnation.
-const fn precedes_first_frame(seq: u64) -> bool {
+pub(super) const fn precedes_first_frame(seq: u64) -> bool {
     seq.trailing_zeros() >= 40
 }
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use opus_core::{OverlayId, Time};
-use opus_ipc::message::{Check, Code, Empty, Fault};
+use opus_ipc::message::{Check, Code, Fault, refresh::Refreshed};
 use opus_site::{DirectoryCommand, RefreshProgress};
 use tokio::time::{Instant, sleep};
 
@@ -24,20 +24,23 @@ const RETRY_MS: u64 = 200;
 static NEXT_ID: AtomicU64 = AtomicU64::new(0);
 
 /// Errors: the node belongs to a network, but no peer replies.
-pub(super) async fn refresh(ctx: &ServiceCtx, app: &str) -> Result<Empty, Fault> {
+pub(super) async fn refresh(ctx: &ServiceCtx, app: &str) -> Result<Refreshed, Fault> {
     let progress = ask_peers(ctx, content::overlay(app)?).await?;
 
-    let now = ctx.handle.clock().now();
-    let expects_peers = move |core: &mut Core| {
-        let patience = if core.had_peers_before() {
-            RETURN_TIME
-        } else {
-            DISCOVERY_TIME
-        };
-        core.has_bootstrap() || now < patience
+    let (has_bootstrap, had_peers) = ctx
+        .handle
+        .ask(|core| (core.has_bootstrap(), core.had_peers_before()))
+        .await?;
+    let patience = if had_peers {
+        RETURN_TIME
+    } else {
+        DISCOVERY_TIME
     };
-    if progress.answered > 0 || progress.asked == 0 && !ctx.handle.ask(expects_peers).await? {
-        return Ok(Empty {});
+    let expects_peers = has_bootstrap || ctx.handle.clock().now() < patience;
+    if progress.answered > 0 || progress.asked == 0 && !expects_peers {
+        let mut refreshed = Refreshed::default();
+        refreshed.isolated = progress.asked == 0 && had_peers;
+        return Ok(refreshed);
     }
 
     let msg = format!("no other node answers, so the current version of {app} is unknown");

@@ -16,6 +16,7 @@ use std::{
 use futures::{FutureExt, future::BoxFuture};
 use opus_core::NodeId;
 use opus_ipc::message::ServerHost;
+use opus_places::{Claimant, Door, HeldPlace};
 use opus_site::routes::{ClientKey, Target, Unreached};
 use tokio::{
     io::AsyncWriteExt,
@@ -80,7 +81,10 @@ pub(super) async fn reach(
         let denied = client.denied().clone();
         let connecting = async {
             if !target.is_udp {
-                connect_stream(&choice, client, origin, handle.me()).await
+                let claimant =
+                    Claimant::new(Door::Node(origin.node), origin.address.map(|at| at.ip()));
+                let place = handle.hosting().admit(target.service, claimant).await;
+                connect_stream(&choice, client, origin, handle.me(), place).await
             } else if origin.node == handle.me()
                 && origin.address.is_some_and(|at| choice.port.has_flow(at))
             {
@@ -128,6 +132,7 @@ async fn connect_stream(
     client: ReplicaClient,
     origin: ClientOrigin,
     me: NodeId,
+    place: Option<HeldPlace>,
 ) -> io::Result<Box<dyn End>> {
     let port = &choice.port;
     let header = if port.has_proxy_header {
@@ -157,7 +162,13 @@ async fn connect_stream(
         pid: process_of(port, address),
     });
     socket.write_all(&header).await?;
-    Ok(Box::new(ReplicaSocket::new(socket, client, listener)))
+    Ok(Box::new(ReplicaSocket {
+        displaced: place
+            .as_ref()
+            .map(|place| Box::pin(place.displaced().clone().cancelled_owned())),
+        place,
+        ..ReplicaSocket::new(socket, client, listener)
+    }))
 }
 
 /// Connects to one of `addresses` that does not lead back to the service.
@@ -280,6 +291,9 @@ struct ReplicaSocket<T> {
     client: ReplicaClient,
     died: Pin<Box<WaitForCancellationFutureOwned>>,
     denied: Pin<Box<WaitForCancellationFutureOwned>>,
+    /// At a hosted replica: the place of this connection, and its loss.
+    place: Option<HeldPlace>,
+    displaced: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     /// The listener of a live program, if that can be tested.
     listener: Option<ServerListener>,
     /// When reads began to wait.
@@ -301,6 +315,8 @@ impl<T: End> ReplicaSocket<T> {
             denied: Box::pin(client.denied().clone().cancelled_owned()),
             client,
             listener,
+            place: None,
+            displaced: None,
             paused_at: None,
             ending: None,
             has_ended: false,
@@ -362,7 +378,13 @@ async fn confirm_alive(listener: Option<ServerListener>) -> io::Result<()> {
 impl<T: End> End for ReplicaSocket<T> {
     fn poll_read(&mut self, cx: &mut Context<'_>, to: Space<'_>) -> Poll<io::Result<usize>> {
         if self.ending.is_none() {
-            if self.died.poll_unpin(cx).is_ready() || self.denied.poll_unpin(cx).is_ready() {
+            if self.died.poll_unpin(cx).is_ready()
+                || self.denied.poll_unpin(cx).is_ready()
+                || self
+                    .displaced
+                    .as_mut()
+                    .is_some_and(|lost| lost.poll_unpin(cx).is_ready())
+            {
                 return Poll::Ready(Err(cut()));
             }
             let Poll::Ready(count) = self.socket.poll_read(cx, to)? else {
@@ -401,7 +423,11 @@ impl<T: End> End for ReplicaSocket<T> {
 
     fn check(&mut self) -> io::Result<()> {
         let has_died = !self.has_ended && self.client.replica().died.is_cancelled();
-        if has_died || self.client.denied().is_cancelled() {
+        let is_displaced = self
+            .place
+            .as_ref()
+            .is_some_and(|place| place.displaced().is_cancelled());
+        if has_died || is_displaced || self.client.denied().is_cancelled() {
             return Err(cut());
         }
         self.socket.check()

@@ -1,6 +1,6 @@
 //! The state of a hosted service before a deployment, which decides the releases that stay listed.
 
-use opus_apps::{Rollout, Spec};
+use opus_apps::{Content, Release, Rollout, Spec};
 use opus_core::NodeId;
 use opus_ipc::{
     client::Client,
@@ -56,24 +56,30 @@ impl EarlierState {
         }
     }
 
-    /// Errors: only another node of the owner has the content. A rollback would make this node the
-    /// origin, and the other one would delete its copy.
+    /// The table that was in force with `release`, if the deployment has replaced that one.
+    pub(super) fn content_with(&self, release: Release) -> Option<&Content> {
+        self.spec
+            .as_ref()?
+            .content
+            .as_deref()
+            .filter(|content| content.current == release)
+    }
+
+    /// Errors: only another node of the owner serves. A rollback would make this node the origin,
+    /// and end that service.
     pub(super) fn check_rollback(&self, me: NodeId) -> Result<(), Failure> {
         let content = self.spec.as_ref().and_then(|spec| spec.content.as_ref());
         let origin = content
             .map(|content| content.node)
             .filter(|origin| origin.0 != me);
-        let has_copies = self.holders().next().is_some()
-            || self
-                .view
-                .lines
-                .iter()
-                .any(|line| line.role == "spare" && line.problem.is_some());
+        let is_served_alone =
+            self.holders().next().is_none() && self.view.lines.iter().any(|line| line.ready);
 
-        match origin.filter(|_| !has_copies) {
+        match origin.filter(|_| is_served_alone) {
             None => Ok(()),
             Some(origin) => {
-                let message = "no holder of the content answers; nothing has changed";
+                let message =
+                    "only the node of the last deploy has the content; nothing has changed";
                 Err(Failure::failed(message).help(format!(
                     "roll back at {origin}, or deploy the earlier files"
                 )))

@@ -194,8 +194,12 @@ async fn greedy_client_leaves_room_at_dns_and_at_a_replica() {
         .split(|letter: char| !letter.is_numeric());
     let replica_port = digits.take(1).collect::<String>().parse().unwrap();
 
+    bench
+        .text("--socket a/s gateway add site 127.0.0.1:82")
+        .await;
+    let page = "GET / HTTP/1.0\r\n\r\n";
     let query = "\0\x16\0\x01\0\0\0\x01\0\0\0\0\0\0\x04opus\0\0\x06\0\x01";
-    for (port, whole) in [(53, query), (replica_port, "GET / HTTP/1.0\r\n\r\n")] {
+    for (port, whole) in [(53, query), (replica_port, page), (82, page)] {
         let address = ([127, 0, 0, 1], port).into();
         let mut unfinished = Vec::new();
         for _ in 0..700 {

@@ -199,6 +199,15 @@ impl Data {
         self.mutate(|forward, now| forward.set_predecessor(now, overlay, source, predecessor));
     }
 
+    /// See [`opus_relay::Forward::continue_stream`].
+    pub fn continue_stream(&self, overlay: OverlayId, source: NodeId) {
+        self.lock().forward.continue_stream(FlowId {
+            overlay,
+            source,
+            flow: 0,
+        });
+    }
+
     /// Overlays with a local source.
     pub fn sources(&self) -> Vec<OverlayId> {
         self.lock().senders.overlays()
