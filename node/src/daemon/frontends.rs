@@ -24,8 +24,8 @@ use crate::{
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The remedy for a certificate that is missing or bad.
 const CERTIFICATE_FIX: &str = "for --cert and --cert-key, give PEM files that the node's user can \
-                               read; for ACME, check its options and the host's DNS record; to try again at once, \
-    remove the entry and add it";
+                               read; for ACME, check its options and the host's DNS record; to try \
+                               again at once, remove the entry and add it";
 
 /// Serves clients until dropped.
 #[derive(Debug)]

@@ -39,7 +39,7 @@ async fn get(bench: &Bench, node: &str, flags: &str, path: &str) -> Vec<u8> {
         .await
         .unwrap();
     client
-        .write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())
+        .write_all(format!("GET {path} HTTP/1.0\r\nHost: a\r\n\r\n").as_bytes())
         .await
         .unwrap();
     let mut response = Vec::new();
@@ -435,9 +435,12 @@ async fn only_copy_outlasts_failed_updates_from_another_node() {
 
     bench.replace("www/index.html", "two");
     bench.json("--socket b/s deploy www --name site").await;
+    let rollback = "--socket a/s deploy --rollback --name site";
+    bench.fails(rollback, 1, "nothing has changed").await;
     b.stop().await;
-    bench
-        .json("--socket a/s deploy --rollback --name site")
-        .await;
+    until("the root has noticed the loss", async || {
+        bench.run(rollback).await.status.success()
+    })
+    .await;
     assert!(get(&bench, "a", "", "/").await.ends_with(b"one"));
 }

@@ -67,7 +67,7 @@ const SPECS: [ChangeCase; 8] = [
     case(&[], SHARE, "shares", "x#."),
     case(&[SHARE], "shares stop x#", "shares", "!x#."),
     case(&[], DEPLOY_SPEC, "app list", "x#."),
-    case(&[DEPLOY_SPEC], "app tune x# --alpha 3 --key owner.key", "app show x#", ":3000"),
+    case(&[DEPLOY_SPEC], "app tune x# --alpha 3 --key owner.key", "app show x#", "knob\":3"),
     case(&[DEPLOY_SPEC], "app retire x#", "app show x#", "\"retired\":true"),
     case(&[], "app revoke guarded --node PEER --key owner.key", "app show guarded", "PEER"),
     case(&[DEPLOY_SPEC], "app update next#.app", "app show x#", "\"version\":2"),

@@ -106,7 +106,7 @@ async fn each_damaged_file_is_repaired_or_named() {
     bench.transfer("n", "n", 10).await;
     for line in [
         "deploy www --name site --copies 0 --private",
-        "forward site 0:80 --keep",
+        "forward site 0:80 --keep --key .config/opus/owner.key",
         "limit --up 7Mbit/s",
         "invite",
     ] {

@@ -50,7 +50,7 @@ pub(super) async fn proxy(
         let mut is_up_done = false;
         if refusal.is_none() {
             match up.poll(cx, client, program) {
-                // A server that refuses an upload replies and closes, and the reply must still pass.
+                // A server that refuses an upload replies and closes. The reply must still pass.
                 Poll::Ready(Err(error)) if matches!(up.state, PumpState::Writing { .. }) => {
                     refusal = Some(error);
                     down.is_source_cut = true;

@@ -39,16 +39,18 @@ impl EarlierState {
         };
 
         let ready = self.holders().filter(|line| line.ready).count();
+        let exists = self.view.lines.iter().any(|line| line.ready);
         // A holder whose download has stalled is listed as a spare.
         let waiting = self
             .view
             .lines
             .iter()
-            .filter(|line| !line.ready && (line.role == "holder" || line.problem.is_some()))
+            .filter(|line| {
+                !line.ready && (line.role == "holder" || line.problem.is_some() && !exists)
+            })
             .count();
         // An owner that serves alone may only have lost sight of its holders.
-        let is_served =
-            ready > 0 || content.copies == 0 && self.view.lines.iter().any(|line| line.ready);
+        let is_served = ready > 0 || content.copies == 0 && exists;
         match (is_served, waiting) {
             (true, 0) if ready >= content.copies.into() => Rollout::Complete,
             (false, 1..) => Rollout::Pending,

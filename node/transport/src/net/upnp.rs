@@ -257,6 +257,7 @@ mod tests {
         let discovery = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let mut options = SearchOptions::default();
         options.broadcast_address = discovery.local_addr().unwrap();
+        options.allowed_gateway_ips.push([127, 0, 0, 1].into());
         tokio::spawn(async move {
             let (_, asker) = discovery.recv_from(&mut [0; 512]).await.unwrap();
             discovery.send_to(reply.as_bytes(), asker).await.unwrap();

@@ -4,7 +4,7 @@
 //! means the same segment. A restarted encoder may reuse numbers, file names and even content, so
 //! its playlist can look like one that is half written, or that comes from a stale cache.
 
-use std::{borrow::Cow, collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, time::Duration};
 
 use tokio::time::Instant;
 
@@ -55,7 +55,7 @@ impl Follower {
 
     /// Corrects the numbers of a playlist that drops old byte ranges but always starts at 0, as
     /// with ffmpeg's `single_file`. A range within a file identifies its segment.
-    pub(super) fn renumbered<'a>(&self, entries: &'a [ListedSegment]) -> Cow<'a, [ListedSegment]> {
+    pub(super) fn renumbered(&self, entries: &[ListedSegment]) -> Option<Vec<ListedSegment>> {
         let has_slid = entries.first().is_some_and(|first| {
             first.sequence == 0 && first.media.range.is_some_and(|range| range.offset > 0)
         });
@@ -69,18 +69,13 @@ impl Follower {
                     .iter()
                     .rfind(|entry| entry.is_like(known) && entry.has_path_of(known))?;
                 Some(known.sequence.saturating_sub(listed.sequence))
-            });
+            })?;
 
-        match shift {
-            None | Some(0) => Cow::Borrowed(entries),
-            Some(shift) => entries
-                .iter()
-                .map(|entry| ListedSegment {
-                    sequence: entry.sequence + shift,
-                    ..entry.clone()
-                })
-                .collect(),
-        }
+        let shifted = |entry: &ListedSegment| ListedSegment {
+            sequence: entry.sequence + shift,
+            ..entry.clone()
+        };
+        (shift > 0).then(|| entries.iter().map(shifted).collect())
     }
 
     /// Returns `None` if the playlist has nothing new.

@@ -94,8 +94,16 @@ impl TrackReader {
 
     /// Reads the new segments of a playlist, up to the first one that needs more time.
     async fn catch_up(&mut self, playlist: &MediaPlaylist, base: &Location) -> Result<(), Failure> {
-        let entries = &*self.follower.renumbered(&playlist.entries);
-        let run = self.follower.run();
+        let corrected = self
+            .follower
+            .renumbered(&playlist.entries)
+            .map(|entries| MediaPlaylist {
+                entries,
+                ..playlist.clone()
+            });
+        let playlist = corrected.as_ref().unwrap_or(playlist);
+
+        let (entries, run) = (&playlist.entries, self.follower.run());
         let listed_at = Instant::now();
         let mut is_complete = true;
         while is_complete && let Some(step) = self.follower.step(listed_at, entries) {

@@ -300,3 +300,17 @@ fn running_date_range_precedes_a_long_schedule() {
     let due = dates::select(&ranges, 90_000..u64::MAX, &mut sent);
     assert_eq!(due[..2], ranges[1..3]);
 }
+
+#[tokio::test]
+async fn reads_each_range_of_a_single_file_once() {
+    let mut studio = Studio::with_files("hi.m3u8");
+    studio.write("hi.ts", "01234");
+    for last in 0..5_u64 {
+        let mut text = "#EXTM3U\n#EXT-X-TARGETDURATION:1\n#EXT-X-MEDIA-SEQUENCE:0\n".to_owned();
+        for offset in last.saturating_sub(1)..=last {
+            writeln!(text, "#EXTINF:1,\n#EXT-X-BYTERANGE:1@{offset}\nhi.ts").unwrap();
+        }
+        studio.write("hi.m3u8", text);
+        assert_eq!(studio.text().await, format!("hi 0/{last} {last}"));
+    }
+}

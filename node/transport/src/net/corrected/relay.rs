@@ -210,10 +210,9 @@ impl Correction for BoundedRelay {
     fn release(&mut self) -> Option<Output<Self::Inner>> {
         let state = &mut *self.state();
         let queue = state.queues.values_mut().find(|queue| {
-            let open = state.circuits.get(&queue.peer).map_or(0, Vec::len);
             !queue.waiting.is_empty()
                 && queue.unanswered < REQUESTS_MAX
-                && open < RelayQuota::CIRCUITS_PER_PEER
+                && circuits_of(&state.circuits, queue.peer) < RelayQuota::CIRCUITS_PER_PEER
         })?;
 
         queue.unanswered += 1;
@@ -228,7 +227,8 @@ impl Correction for BoundedRelay {
             let expired = queue
                 .waiting
                 .partition_point(|request| request.since.elapsed() >= WAIT_MAX);
-            if state.circuits.get(&queue.peer).map_or(0, Vec::len) >= RelayQuota::CIRCUITS_PER_PEER
+            if expired > 0
+                && circuits_of(&state.circuits, queue.peer) >= RelayQuota::CIRCUITS_PER_PEER
             {
                 state.overflows += expired as u64;
             }
@@ -325,6 +325,16 @@ impl RelayState {
     }
 }
 
+/// The circuits to and from `peer`. Both take substreams of its connection, such as those of a
+/// replica that also dials its clients back.
+fn circuits_of(circuits: &BTreeMap<PeerId, Vec<PeerId>>, peer: PeerId) -> usize {
+    let outgoing = circuits
+        .values()
+        .flatten()
+        .filter(|&&caller| caller == peer);
+    circuits.get(&peer).map_or(0, Vec::len) + outgoing.count()
+}
+
 /// Names the left type of an [`Either`].
 trait LeftSide {
     type Left;
@@ -332,4 +342,19 @@ trait LeftSide {
 
 impl<L, R> LeftSide for Either<L, R> {
     type Left = L;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn circuits_count_for_both_ends() {
+        let [replica, client, other] = [(); 3].map(|()| PeerId::random());
+        let circuits = [(replica, vec![client, other]), (client, vec![replica])].into();
+        assert_eq!(
+            [replica, client, other].map(|peer| circuits_of(&circuits, peer)),
+            [3, 2, 1]
+        );
+    }
 }

@@ -52,7 +52,7 @@ impl Trial {
             };
             entry.sequence = number;
         }
-        let entries = self.follower.renumbered(&entries);
+        let entries = self.follower.renumbered(&entries).unwrap_or(entries);
         let data = self.content.as_bytes();
         let mut taken = Vec::new();
         while let Some(step) = self.follower.step(self.now, &entries) {
