@@ -31,7 +31,7 @@ use tokio::{
 
 use super::{
     sampling::{Sampled, VisitSampler},
-    upstream::{Attempts, ServiceView, Upstream},
+    upstream::{Attempts, ServiceView, Upstream, header_of},
 };
 
 /// Waits for a reply's headers, its next bytes and its end, after which another replica is tried.
@@ -53,6 +53,8 @@ pub(super) struct VerifiedSite {
     served: watch::Sender<Option<(Digest, Arc<Manifest>)>>,
     /// Lets one request load a manifest for all.
     loading: Mutex<()>,
+    /// The last node that has served the current release.
+    witness: std::sync::Mutex<Option<HeaderValue>>,
     /// A reply consists of the replica's node and the release to serve.
     sampler: std::sync::Mutex<VisitSampler<(HeaderValue, Option<Arc<Manifest>>)>>,
 }
@@ -65,6 +67,7 @@ impl VerifiedSite {
         Self {
             served: watch::Sender::default(),
             loading: Mutex::default(),
+            witness: None.into(),
             sampler: VisitSampler::new().into(),
         }
     }
@@ -95,6 +98,9 @@ impl VerifiedSite {
                 let visit = replicas.visit(view, &request.uri, count);
                 let visit = join(visit, prefetch).boxed().await.0?;
                 let named = release_in(&visit);
+                if named == Some(current) {
+                    *lock(&self.witness) = Some(visit.headers()[NODE_HEADER].clone());
+                }
                 let manifest = match self.loaded(current).filter(|_| named == Some(current)) {
                     None => self.choose(&replicas, named).boxed().await?,
                     loaded => loaded,
@@ -117,6 +123,13 @@ impl VerifiedSite {
         (served == digest).then_some(manifest)
     }
 
+    fn has_witness(&self, view: &ServiceView) -> bool {
+        let witness = lock(&self.witness).clone();
+        view.service
+            .draw_node(|node| Some(header_of(opus_swarm::peer_id(&node))) == witness)
+            .is_some()
+    }
+
     /// Loads the current release, or an earlier one while it is all that replicas have `named`.
     async fn choose(
         &self,
@@ -133,8 +146,14 @@ impl VerifiedSite {
             .fallbacks()
             .find(|it| it.kind == ContentKind::Site && named == Some(Digest(it.manifest)));
         let digest = previous.map_or(current, |it| Digest(it.manifest));
+        // The only node with the current release may have left before the holders had it.
+        let is_lost = previous.is_some() && !self.has_witness(&view);
         // A released `deploy` lists only one earlier release.
-        if let Some(manifest) = self.loaded(current).or_else(|| self.loaded(named?)) {
+        if let Some(manifest) = self
+            .loaded(current)
+            .filter(|_| !is_lost)
+            .or_else(|| self.loaded(named?))
+        {
             return Ok(Some(manifest));
         }
         let index = Index::decode(&replicas.piece(digest).await?).map_err(io::Error::other)?;

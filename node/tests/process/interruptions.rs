@@ -71,7 +71,7 @@ const SPECS: [ChangeCase; 8] = [
     case(&[DEPLOY_SPEC], "app retire x#", "app show x#", "\"retired\":true"),
     case(&[], "app revoke guarded --node PEER --key owner.key", "app show guarded", "PEER"),
     case(&[DEPLOY_SPEC], "app update next#.app", "app show x#", "\"version\":2"),
-    case(&[], DEPLOY_SITE, "app show x#", "\"ready\":true"),
+    case(&[], DEPLOY_SITE, "app show x#", "\"files\":1"),
 ];
 
 struct ChangedNode {

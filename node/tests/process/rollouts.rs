@@ -12,7 +12,8 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use crate::bench::{
-    Bench, Namespaces, Node, assert_has, code, errors, eventually, printed, serves, until, visit,
+    Bench, Namespaces, Node, assert_has, code, errors, poll_for, printed, serves, until, visit,
+    wait_timeout,
 };
 
 const SEEDS: Range<u16> = 0..6;
@@ -206,11 +207,21 @@ impl HostedSite {
     }
 
     async fn complete_release(&self) -> String {
-        eventually("a complete release", async || {
+        let served = poll_for(wait_timeout(), async || {
             let release = visit(self.port, "/").await?;
             (visit(self.port, "/large").await? == large_file(&release)).then_some(release)
-        })
-        .await
+        });
+        if let Some(release) = served.await {
+            return release;
+        }
+
+        for line in ["gateway", "app show site", "resolve site", "peers"] {
+            eprintln!(
+                "{}",
+                printed(&self.bench.run(&format!("--socket gateway/s {line}")).await)
+            );
+        }
+        panic!("the gateway at {} serves no complete release", self.port);
     }
 
     async fn agrees(&mut self) {
@@ -302,4 +313,20 @@ async fn new_node_learns_the_version_before_it_deploys() {
     site.revive(GATEWAY).await;
     assert_eq!(deployed.await.unwrap()["version"], 2);
     serves(site.port, "2").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn gateway_leaves_a_release_that_vanishes_with_its_origin() {
+    if !Namespaces::NETWORK.enter().await {
+        return;
+    }
+    let mut site = HostedSite::start(2_000).await;
+    site.take(RolloutStep::Crash(0)).await;
+    site.nodes[HOLDER].stop().await;
+    site.take(RolloutStep::Deploy(0)).await;
+
+    site.nodes[0].kill().await;
+    site.revive(HOLDER).await;
+    serves(site.port, "1").await;
+    assert_eq!(site.complete_release().await, "1");
 }

@@ -17,6 +17,8 @@ pub(super) struct DurableReleases {
     synced: Option<Digest>,
     /// The content of [`FILE`].
     complete: Option<Release>,
+    /// Its predecessor in this run.
+    replaced: Option<Release>,
 }
 
 impl DurableReleases {
@@ -24,6 +26,7 @@ impl DurableReleases {
         let stored = opus_text::file::read(&dir.path().join(FILE), FILE_BYTES_MAX);
         Self {
             synced: None,
+            replaced: None,
             complete: stored
                 .ok()
                 .and_then(|bytes| serde_json::from_slice(&bytes).ok()),
@@ -32,6 +35,15 @@ impl DurableReleases {
 
     pub(super) fn complete(&self) -> Option<Digest> {
         self.complete.map(|release| Digest(release.manifest))
+    }
+
+    /// The last complete release before `current`. It serves, or has downloads in progress.
+    pub(super) fn before(&self, current: Release) -> Option<Digest> {
+        let release = self
+            .complete
+            .filter(|last| *last != current)
+            .or(self.replaced)?;
+        Some(Digest(release.manifest))
     }
 
     pub(super) const fn on_write(&mut self) {
@@ -57,7 +69,7 @@ impl DurableReleases {
             state::write(&fresh, &serde_json::to_vec(&release)?)?;
             fs::rename(fresh, path)?;
             state::sync_dir(dir.path())?;
-            self.complete = Some(release);
+            self.replaced = self.complete.replace(release);
         }
         Ok(())
     }

@@ -352,7 +352,7 @@ impl LocalCopy {
             previous,
             run.serving,
             chosen,
-            self.durable.complete(),
+            self.durable.before(app.content.current),
         ];
         if now >= self.upload.until && self.swept.as_ref() != Some(&kept) {
             self.swept = Some(kept.clone());
