@@ -189,12 +189,12 @@ async fn resume(client: &Client, sender: &mut Sender, args: &PublishArgs) -> Res
         Ok(rejoined) => rejoined?,
         Err(_) => warn(&format!("continuing with {count} of {} sinks", args.sinks)),
     }
-    let resent = sender.resend().await?;
-    if resent > 0 {
-        warn(&format!(
-            "attached again; {resent} frames were resent and may arrive twice"
-        ));
+
+    // Warn first: resending can take seconds, or break off after some frames have left.
+    if !sender.is_settled() {
+        warn("attached again; unconfirmed frames are resent and may arrive twice");
     }
+    sender.resend().await?;
     Ok(())
 }
 
