@@ -73,7 +73,7 @@ pub enum ContentKind {
     Wasm,
 }
 
-/// How far the current release has come when the next one replaces it.
+/// The progress of the current release when the next one replaces it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rollout {
     /// All holders serve it.

@@ -61,7 +61,7 @@ struct DoorTable {
 }
 
 impl Claimant {
-    /// IPv6 addresses count by their /56, which is what a home usually gets.
+    /// IPv6 addresses count by their /56, the usual prefix of a home.
     pub fn new(door: Door, address: Option<IpAddr>) -> Self {
         let address = address.map(|ip| match ip.to_canonical() {
             IpAddr::V6(ip) if ip.is_loopback() => Ipv4Addr::LOCALHOST.into(),

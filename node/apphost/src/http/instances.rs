@@ -13,7 +13,7 @@ use tokio::{
 
 /// The wait after which a visitor displaces others. Quick requests end by themselves before.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Time for a displaced request to free what it has.
+/// Time for a displaced request to free its instance and memory.
 const DISPLACE_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Clone)]
@@ -72,7 +72,7 @@ impl VisitorShare {
         }
     }
 
-    #[expect(clippy::infinite_loop, reason = "the result type says so")]
+    #[expect(clippy::infinite_loop, reason = "its caller cancels it")]
     async fn displace_others(&self) -> Infallible {
         loop {
             sleep(PATIENCE).await;

@@ -71,7 +71,7 @@ pub(super) struct MemoryAccount {
 pub(super) struct GrowthTurn(watch::Sender<Option<OwnedSemaphorePermit>>);
 
 impl GrowthTurn {
-    #[expect(clippy::infinite_loop, reason = "the result type says so")]
+    #[expect(clippy::infinite_loop, reason = "its caller cancels it")]
     pub(super) async fn pass_on_when_unused(self) -> Infallible {
         let mut uses = self.0.subscribe();
         loop {

@@ -76,7 +76,7 @@ pub fn next_boot(dir: &StateDir, fresh: bool, unix_s: u64) -> Result<Boots, Stat
     let stamp = Stamp::load(dir);
     let is_copied = stamp.is_some_and(|stamp| Some(stamp.file) != file_identity(dir));
     let (origin_minutes, lead) = match stamp {
-        // Only so many starts can have followed the copy.
+        // The age of the copy bounds the starts that have followed it.
         Some(stamp) if is_copied => (
             stamp.origin_minutes,
             ((unix_s.abs_diff(stamp.unix_s).min(LEAD_MAX) + 1) * STARTS_PER_S_MAX).min(LEAD_MAX),

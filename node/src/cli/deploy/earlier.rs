@@ -28,7 +28,7 @@ impl EarlierState {
         Ok(Self { spec, view })
     }
 
-    /// How far the current release of `spec` has come.
+    /// The progress of the current release of `spec`.
     pub(super) fn rollout(&self, spec: &Spec) -> Rollout {
         let Some(content) = spec
             .content
