@@ -6,6 +6,7 @@
 mod hierarchy;
 mod overlay;
 mod report;
+mod samples;
 mod sweep;
 
 use std::{
@@ -74,6 +75,9 @@ pub(crate) struct RunArgs {
     /// Run the scenario's reduced CI variant and print the differences
     #[arg(long)]
     ci: bool,
+    /// Store the figures of these runs as the sample for later ones
+    #[arg(long)]
+    record: bool,
     /// Pass every message through the real codec
     #[arg(long)]
     encode: bool,
@@ -218,7 +222,11 @@ fn run_kind<K: Present>(args: &RunArgs, text: &str) -> anyhow::Result<RunReport>
     if !args.overrides().is_empty() {
         // The listed values were measured with other settings.
         file.known.clear();
+        for (key, sampled) in std::mem::take(&mut file.sampled) {
+            file.expect.insert(key, sampled.aim);
+        }
     }
+    samples::load(args, &mut file)?;
     if let Some(seeds) = args.seeds.clone() {
         file.seeds = seeds.collect();
     } else if let Some(seed) = args.seed {

@@ -1,8 +1,13 @@
 //! The `[ci]` table, which scales any kind of scenario down for short runs.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::kind::{ScenarioError, ensure};
+use crate::{
+    kind::{ScenarioError, ensure},
+    sample::SampledAim,
+};
 
 /// Overrides that reduce a scenario for CI.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -18,6 +23,8 @@ pub struct CiOverrides {
     pub seeds: Option<Vec<u64>>,
     /// Expectations that do not apply at the reduced size. The scenario file gives the reasons.
     pub without: Vec<String>,
+    /// Entries of `[sampled]` at the reduced size.
+    pub sampled: BTreeMap<String, SampledAim>,
 }
 
 impl CiOverrides {

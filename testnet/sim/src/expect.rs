@@ -142,7 +142,7 @@ impl Judgement {
         }
     }
 
-    fn fail(&mut self, name: &str, expected: String, value: f64) {
+    pub(crate) fn fail(&mut self, name: &str, expected: String, value: f64) {
         if self.expect_failed.iter().all(|failed| failed != name) {
             self.expect_failed.push(name.to_owned());
         }

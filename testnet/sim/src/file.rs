@@ -29,13 +29,16 @@ use crate::{
     ci::CiOverrides,
     expect::{Bound, Expect, Judgement, KnownMiss, field, flatten},
     kind::{RunOptions, ScenarioError, ScenarioKind, ensure},
+    sample::{SIGNIFICANCE, Sample, SampleSummary, SampledAim},
 };
 
 /// The kind of a file that names none.
 pub(crate) const DEFAULT_KIND: &str = "overlay";
 
 /// The keys of [`ScenarioHeader`]. All others belong to the kind.
-const HEADER_KEYS: [&str; 7] = ["kind", "name", "claim", "seeds", "ci", "expect", "known"];
+const HEADER_KEYS: [&str; 8] = [
+    "kind", "name", "claim", "seeds", "ci", "expect", "known", "sampled",
+];
 
 /// A scenario that tests one claim.
 #[derive(Clone, Debug)]
@@ -52,6 +55,10 @@ pub struct ScenarioFile<K> {
     pub expect: Expect,
     /// Known misses, by the key of their bound.
     pub known: BTreeMap<String, Vec<KnownMiss>>,
+    /// Aims that some seeds miss, by the key of their bound.
+    pub sampled: BTreeMap<String, SampledAim>,
+    /// The stored sample at the current size. The caller reads it.
+    pub stored: Sample,
     /// Reduced settings for CI.
     pub ci: CiOverrides,
     /// Whether `ci` has been applied.
@@ -100,6 +107,8 @@ struct ScenarioHeader {
     expect: toml::Table,
     #[serde(default)]
     known: BTreeMap<String, Vec<KnownMiss>>,
+    #[serde(default)]
+    sampled: BTreeMap<String, SampledAim>,
 }
 
 /// Returns the kind that a file declares. Errors: invalid TOML.
@@ -125,6 +134,8 @@ impl<K: ScenarioKind> ScenarioFile<K> {
             settings: read(text, |key| !HEADER_KEYS.contains(&key))?,
             expect: Expect::new(),
             known: header.known,
+            sampled: header.sampled,
+            stored: Sample::default(),
             ci: header.ci,
             reduced: false,
         };
@@ -139,6 +150,7 @@ impl<K: ScenarioKind> ScenarioFile<K> {
     /// expectation, or a value is out of range.
     pub fn shrink(&mut self) -> Result<Vec<String>, ScenarioError> {
         self.reduced = true;
+        self.sampled.extend(self.ci.sampled.clone());
         let mut changes = Vec::new();
         if let Some(nodes) = self.ci.nodes {
             self.resize(nodes)?;
@@ -203,8 +215,14 @@ impl<K: ScenarioKind> ScenarioFile<K> {
             }
         }
         for (key, bound) in self.bounds() {
-            if !known.contains_key(key) && !self.spans_runs(&bound) {
+            let is_replaced = known.contains_key(key) || self.sampled.contains_key(key);
+            if !is_replaced && !self.spans_runs(&bound) {
                 judgement.check(&bound, &figure(&bound.figure));
+            }
+        }
+        for (key, sampled) in &self.sampled {
+            for floor in self.settings.bounds(key, sampled.floor) {
+                judgement.check(&floor, &figure(&floor.figure));
             }
         }
         for (key, miss) in known {
@@ -223,7 +241,45 @@ impl<K: ScenarioKind> ScenarioFile<K> {
                 judgement.check(&bound, &values);
             }
         }
+
+        for (key, summary) in self.summaries(runs) {
+            if summary.p_worse.is_some_and(|chance| chance < SIGNIFICANCE) {
+                let expected = "runs that rank no worse than the stored sample".to_owned();
+                judgement.fail(key, expected, summary.median);
+            }
+        }
         judgement
+    }
+
+    /// Returns the figures of `[sampled]` in `runs`.
+    pub fn sample(&self, runs: &[ScenarioRun<K::Outcome>]) -> Sample {
+        let mut figures = BTreeMap::new();
+        for (key, aim) in self.sampled_aims() {
+            let values = runs.iter().map(|run| {
+                let figure = self.figure(&run.outcome, run.cost, &aim.figure);
+                aim.worst(&figure.unwrap_or_default())
+            });
+            figures.insert(key.to_owned(), values.collect());
+        }
+
+        let seeds = runs.iter().map(|run| run.seed).collect();
+        Sample { seeds, figures }
+    }
+
+    /// Compares `runs` with each entry of `[sampled]`.
+    pub fn summaries(&self, runs: &[ScenarioRun<K::Outcome>]) -> BTreeMap<&str, SampleSummary> {
+        let sample = self.sample(runs);
+        let summaries = self.sampled_aims().filter_map(|(key, aim)| {
+            let stored = self.stored.figures.get(key).map(Vec::as_slice);
+            Some((key, SampleSummary::new(&aim, &sample.figures[key], stored)?))
+        });
+        summaries.collect()
+    }
+
+    fn sampled_aims(&self) -> impl Iterator<Item = (&str, Bound)> {
+        self.sampled.iter().filter_map(|(key, sampled)| {
+            Some((key.as_str(), self.settings.bounds(key, sampled.aim).pop()?))
+        })
     }
 
     /// Returns the bounds of `[expect]` with their keys.
@@ -248,6 +304,18 @@ impl<K: ScenarioKind> ScenarioFile<K> {
             let valid = !bounds.is_empty() && bounds.iter().all(is_known);
             let problem = "is unknown; use NAME_min or NAME_max with a figure of the result";
             ensure(valid, key, problem)?;
+        }
+        for (key, sampled) in &self.sampled {
+            let aims = self.settings.bounds(key, sampled.aim);
+            let valid = aims.len() == 1 && self.is_figure(&aims[0].figure);
+            ensure(valid, key, "in [sampled] must bound one figure of a run")?;
+
+            let is_beyond = sampled.floor.is_finite() && aims[0].excess(sampled.floor) > 0.0;
+            ensure(
+                is_beyond,
+                key,
+                "in [sampled] must have a floor beyond its aim",
+            )?;
         }
         for (key, miss) in self.misses() {
             let aims = self.settings.bounds(key, miss.aim);

@@ -53,6 +53,7 @@ mod programs;
 mod queue;
 mod relay;
 mod rounding;
+mod sample;
 pub mod scenario;
 mod sink;
 pub mod spanner;
@@ -80,6 +81,7 @@ pub use crate::{
         Copies, CopyCounts, CutRow, Drift, DriftRow, Failover, Figure5, Figure5Row, FlowRow, Flows,
         Many, RelayOutcome, RelayScenario, RelayTrial, SharedRisk, SharedRow, SinkRow, TargetRow,
     },
+    sample::{Sample, SampleSummary, SampledAim},
     scenario::Scenario,
     threads::Threads,
 };

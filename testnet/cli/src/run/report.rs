@@ -8,7 +8,7 @@ use opus_sim::{Judgement, ScenarioFile, ScenarioKind, ScenarioRun};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use super::RunArgs;
+use super::{RunArgs, samples};
 
 const STYLE: &str = "\
 body{font:15px/1.5 sans-serif;max-width:60em;margin:2em auto;color:#222}\
@@ -119,9 +119,14 @@ impl RunReport {
         let title = format!("{} of {} runs pass", passed.count(), runs.len());
         let mut last = RunSection::new(title, &overall);
         last.add_fields(&comparison, &[]);
+        last.known = samples::describe(file, runs);
         sections.push(last);
 
         let mut files = file.settings.files(args, runs)?;
+        if args.record {
+            let sample = toml::to_string_pretty(&file.sample(runs))?;
+            files.push((samples::path(args), sample.into()));
+        }
         if let Some(folder) = &args.out {
             let page = page(&file.name, &file.claim, &sections).into_string();
             files.push((folder.join("report.html"), page.into()));

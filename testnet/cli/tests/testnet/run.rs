@@ -190,3 +190,26 @@ fn known_miss_is_printed_and_fails_when_it_changes() {
         assert_eq!(stderr.lines().any(|it| it == line), expected == 0);
     }
 }
+
+#[test]
+fn recorded_sample_passes_other_seeds_and_fails_worse_runs() {
+    let folder = TempDir::new().unwrap();
+    let folder = folder.path();
+    let text = format!("{SCENARIO}[sampled]\nnodes_max = {{ aim = 5, floor = 9, cause = 'size' }}");
+    assert!(exits_with(0, folder, &text, "--json -").contains("compared with no sample"));
+
+    exits_with(0, folder, &text, "--seeds 0..8 --record");
+    let notice = exits_with(0, folder, &text, "--seeds 8..16 --json -");
+    assert!(
+        notice.contains("0 of 8 runs (size); median 8, worst 8; p = 1.0"),
+        "{notice}"
+    );
+
+    let worse = text.replace("nodes = 8", "nodes = 9");
+    exits_with(0, folder, &worse, "--seed 8");
+    exits_with(1, folder, &worse, "--seeds 8..16");
+    exits_with(2, folder, &text, "--nodes 9 --record");
+
+    fs::write(folder.join("samples/small.toml"), "damaged").unwrap();
+    assert!(exits_with(2, folder, &text, "").contains("invalid sample in samples/small.toml"));
+}

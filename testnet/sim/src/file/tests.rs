@@ -109,3 +109,46 @@ fn removes_an_expectation_only_once() {
     let error = file.shrink().unwrap_err().to_string();
     assert_eq!(error, "ci.without names drops_max, which is not expected");
 }
+
+const SAMPLED: &str = "sampled.drops_max = { aim = 0, floor = 9, cause = 'crashes' }";
+
+#[test]
+fn floor_replaces_the_aim_at_its_size() {
+    let mut file = file(&format!("expect.drops_max = 0\nci.{SAMPLED}")).unwrap();
+    assert_eq!(run(&file, 1, Some(9)).judgement.expect_failed, ["drops"]);
+
+    file.shrink().unwrap();
+    assert_eq!(run(&file, 1, Some(9)).judgement, Judgement::default());
+    for drops in [Some(10), None] {
+        assert_eq!(run(&file, 1, drops).judgement.expect_failed, ["drops"]);
+    }
+}
+
+#[test]
+fn loss_of_quality_within_the_floor_fails_the_sample() {
+    let mut file = file(SAMPLED).unwrap();
+    let earlier: Vec<_> = (0..40)
+        .map(|seed| run(&file, seed, Some(seed % 8)))
+        .collect();
+    file.stored = file.sample(&earlier);
+
+    let failed = |drops: [u64; 8]| {
+        let runs = drops.map(|drops| run(&file, 1, Some(drops)));
+        file.judge_all(&runs).expect_failed
+    };
+    assert!(failed([0, 1, 3, 4, 5, 6, 7, 9]).is_empty());
+    assert!(failed([0; 8]).is_empty());
+    assert_eq!(failed([5, 6, 6, 7, 7, 7, 8, 8]), ["drops_max"]);
+}
+
+#[test]
+fn rejects_unknown_samples_and_useless_floors() {
+    for (from, to, message) in [
+        ("drops", "dorps", "one figure"),
+        ("9", "0", "beyond its aim"),
+        ("9", "inf", "beyond its aim"),
+    ] {
+        let error = file(&SAMPLED.replace(from, to)).unwrap_err().to_string();
+        assert!(error.contains(message), "{error}");
+    }
+}

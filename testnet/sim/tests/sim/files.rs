@@ -69,6 +69,9 @@ fn every_bound_fails_just_beyond_its_limit() {
     let mut bounds = 0;
     for entry in fs::read_dir(folder()).unwrap() {
         let path = entry.unwrap().path();
+        if path.ends_with("samples") {
+            continue;
+        }
         let name = path.file_stem().unwrap().to_str().unwrap();
         bounds += match kind_of(&text(name)).unwrap().as_str() {
             Scenario::KIND => check_bounds::<Scenario>(name),
