@@ -74,6 +74,8 @@ pub(crate) const FLAG_STOPPED: u16 = 512;
 pub(crate) const FLAG_DETACHED: u16 = 1024;
 /// Earlier frames belong to the same stream of the source's program. Released nodes never set it.
 pub(crate) const FLAG_MIDSTREAM: u16 = 2048;
+/// The acknowledgement of a digest omits a receiver that was left behind. Released nodes ignore it.
+pub(crate) const FLAG_LEFT_BEHIND: u16 = 4096;
 
 /// Delivery flag: the sink lost frames before this one.
 pub(crate) const DELIVERY_GAP: u8 = 2;

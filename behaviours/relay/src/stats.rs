@@ -34,6 +34,9 @@ pub struct FlowStats {
     pub dropped: u64,
     /// Frames with an invalid tag, which are never delivered.
     pub forged: u64,
+    /// Complete class: the last frame that counted as acknowledged without a receiver at or below
+    /// this node, because that one was left behind. 0 if there is none.
+    pub left_behind: u64,
     /// Current position and buffer use.
     pub progress: FlowProgress,
     /// Time from the source's `send` to local delivery, summed from residence times and link

@@ -54,7 +54,7 @@ pub use self::{
     },
     forward::{FORWARD_FEATURE, TunnelEvent, TunnelForward},
     frame::{Code, End, Fault, FromClient, FromNode, Goaway, Hello, LimitsSaid, Role, Welcome},
-    frames::{Frame, FramesFlush, FramesRecv, FramesSend, SendParams, Sent},
+    frames::{FlushParams, Flushed, Frame, FramesFlush, FramesRecv, FramesSend, SendParams, Sent},
     lease::{LeaseItem, LeaseState, LeaseWatch},
     logs::{AppLogs, LogItem, LogLine},
     market::{

@@ -6,11 +6,11 @@ use crate::{
         AppAttach, AppDeploy, AppDetach, AppLine, AppList, AppLogs, AppProgram, AppReport,
         AppRetire, AppShow, AppUpdate, AppView, AppWhy, AttachParams, Attached, Check, ConfigView,
         Defined, Deployed, DicastDefine, DicastSet, DicastShow, DicastUnset, DicastView, Empty,
-        EventItem, Frame, FramesFlush, FramesRecv, FramesSend, IpcSchema, LeaseItem, LeaseWatch,
-        LimitsSet, LogItem, MarketItem, MarketShow, MarketView, MarketWant, MarketWatch,
-        MemberEvent, MemberItem, MembersParams, MembershipWatch, NodeConfig, NodeConfigCheck,
-        NodeDoctor, NodeDrain, NodeEvents, NodeLimitSet, NodeLogSet, NodePeers, NodeReload,
-        NodeStatus, NodeTraffic, NodeUsage, OverlayLine, OverlayList, OverlayPriceSet,
+        EventItem, FlushParams, Flushed, Frame, FramesFlush, FramesRecv, FramesSend, IpcSchema,
+        LeaseItem, LeaseWatch, LimitsSet, LogItem, MarketItem, MarketShow, MarketView, MarketWant,
+        MarketWatch, MemberEvent, MemberItem, MembersParams, MembershipWatch, NodeConfig,
+        NodeConfigCheck, NodeDoctor, NodeDrain, NodeEvents, NodeLimitSet, NodeLogSet, NodePeers,
+        NodeReload, NodeStatus, NodeTraffic, NodeUsage, OverlayLine, OverlayList, OverlayPriceSet,
         OverlayPrices, OverlayShow, OverlayView, PeerLine, PricesView, ProgramKept, Reloaded,
         ReportParams, Reported, ResolveParams, Resolved, Role, RouteResolve, RouteWatch, Routes,
         SendParams, Sent, Status, TrafficLine, Tree, UsageLine, View, WhyView,
@@ -187,6 +187,11 @@ implement!(IpcSchema, call, String);
 impl Call for AttachParams {
     const METHOD: Method = Method::AppAttach;
     type Answer = Attached;
+}
+
+impl Call for FlushParams {
+    const METHOD: Method = Method::FramesFlush;
+    type Answer = Flushed;
 }
 
 impl Call for SendParams {

@@ -183,7 +183,12 @@ impl Service for NodeService {
         // Requests that must keep their order are queued here. All others run as tasks.
         match request {
             Request::FramesFlush(params, reply) => {
-                frames::enqueue(attachments, conn, params.att, Job::Flush(params, reply));
+                frames::enqueue(
+                    attachments,
+                    conn,
+                    params.att,
+                    Job::Flush(params, reply.into()),
+                );
             }
             Request::DicastDefine(params, reply) => keys::define(ctx, params, reply),
             Request::DicastSet(params, reply) => keys::set(ctx, conn, params, reply),

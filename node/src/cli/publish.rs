@@ -2,7 +2,7 @@
 //!
 //! Input leaves as soon as it is read, and the last frame is marked as the end of the stream. If
 //! that frame has left before the input ends, an empty frame marks the end instead. In a complete
-//! application, every joined sink has all frames when the command exits.
+//! application, every joined sink has all frames when the command exits, unless it warns.
 
 mod batch;
 pub(super) mod credentials;
@@ -112,6 +112,12 @@ pub(super) async fn publish(
         summary.app.clone_from(&sender.attached().app);
         summary.totals = sender.totals();
         sender.detach().await;
+    }
+    if summary.totals.left_behind {
+        warn(
+            "a receiver has not confirmed all frames in time, and catches up or reports a gap; \
+             to wait longer, raise patience_ms in the spec's [delivery]",
+        );
     }
     summary.skipped = input.skipped;
     summary.print(output)?;
@@ -273,6 +279,7 @@ impl Summary {
             "app": app, "frames": totals.frames, "bytes": totals.bytes, "seq": totals.first,
             "last_seq": totals.last, "sinks": self.sinks, "ms": self.ms, "resent": totals.resent,
             "skipped": self.skipped,
+            "left_behind": totals.left_behind,
         });
         if let Some(key) = self.limited_by.as_deref() {
             document["limited_by"] = key.into();

@@ -145,13 +145,31 @@ impl Complete {
         let overlay = self.name.id.overlay;
         // The next tick would be too late.
         let soon = ctx.now + ctx.config.complete.digest_interval;
+        let mut has_lost_receivers = false;
         self.links.retain(|link| {
             let expired = link.held_until().is_some_and(|until| until < soon);
             if expired && link.is_behind(&self.ring) && !link.is_left_behind() {
                 let child = link.id;
                 ctx.out.emit(Event::SlowBranch { overlay, child });
+                has_lost_receivers |= link.has_receivers();
             }
             !expired
         });
+
+        if has_lost_receivers {
+            self.record_left_behind();
+        }
+    }
+
+    /// Records that a receiver may lack any of the frames so far.
+    pub(crate) fn record_left_behind(&mut self) {
+        let last = self.ring.position().unwrap_or(0).saturating_sub(1);
+        self.stats.left_behind = self.stats.left_behind.max(last);
+    }
+
+    /// Whether [`Complete::acked`] currently omits a receiver.
+    pub(super) fn omits_receiver(&self) -> bool {
+        let is_omitted = |link: &Downstream| link.is_left_behind() && link.has_receivers();
+        self.links.iter().any(is_omitted) || self.cursors.iter().any(|sink| sink.is_left_behind)
     }
 }

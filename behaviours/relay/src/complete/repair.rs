@@ -16,8 +16,8 @@ use crate::{
     context::{ControlHeader, Ctx, Timer},
     digest::{BRANCHES_MAX, Digest, Top, WORDS_MAX},
     header::{
-        FLAG_ACK_NOW, FLAG_COMPLETE, FLAG_DETACHED, FLAG_PREDECESSOR, FLAG_STOPPED, FrameKind,
-        Header, TAG_FIELD,
+        FLAG_ACK_NOW, FLAG_COMPLETE, FLAG_DETACHED, FLAG_LEFT_BEHIND, FLAG_PREDECESSOR,
+        FLAG_STOPPED, FrameKind, Header, TAG_FIELD,
     },
     peer::{PeerIndex, PendingControl},
     sink::LocalSink,
@@ -54,6 +54,12 @@ impl Complete {
         }
         self.window.opening.on_child(ctx.now);
         self.keep_orphans(ctx, index, digest);
+        if header.flags & FLAG_LEFT_BEHIND != 0 {
+            let last = digest
+                .ack
+                .min(self.ring.position().unwrap_or(0).saturating_sub(1));
+            self.stats.left_behind = self.stats.left_behind.max(last);
+        }
         let link = &mut self.links[index];
         link.on_digest(ctx, &self.ring, digest, hop_received);
         // The child needs a top unless the ring can serve its position directly.
@@ -219,9 +225,15 @@ impl Complete {
         up.is_limited = digest.credit.is_some();
         up.unanswered = up.unanswered.saturating_add(1);
         up.backoff_ticks = up.unanswered.min(BACKOFF_TICKS_MAX);
+
+        if self.omits_receiver() {
+            self.record_left_behind();
+        }
+        // Once those frames are stable, the flag has reached the source.
+        let is_partial = self.stats.left_behind > self.stable;
         let control = ControlHeader {
             kind: FrameKind::Digest,
-            flags: FLAG_COMPLETE,
+            flags: FLAG_COMPLETE | if is_partial { FLAG_LEFT_BEHIND } else { 0 },
             seq: digest.position.unwrap_or(0),
         };
         ctx.write_control(peer, self.name.tag, control, &digest.encode(), out);

@@ -171,6 +171,9 @@ impl Complete {
                 seq = self.ring.available_from(seq + 1);
             }
             self.stable = acked;
+            if self.omits_receiver() {
+                self.record_left_behind();
+            }
             if self.ring.outstanding(acked) == 0 {
                 // This also forgets frames that were evicted before they became stable.
                 self.window.bytes = 0;

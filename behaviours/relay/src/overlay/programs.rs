@@ -214,6 +214,7 @@ impl OpenOverlay {
             } else {
                 let overlay = self.id;
                 ctx.out.emit(Event::SlowSink { overlay, att });
+                self.each_complete(|flow, _| flow.record_left_behind());
                 self.remove_sink(ctx, att);
             }
         }

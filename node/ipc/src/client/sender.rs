@@ -21,8 +21,8 @@ use self::window::KeptBatches;
 use super::{Batch, CallError, Client};
 use crate::{
     message::{
-        After, AppDetach, AttachParams, Attached, Code, Fault, FramesFlush, FramesSend,
-        MembersParams, SendParams, Sent,
+        After, AppDetach, AttachParams, Attached, Code, Fault, FlushParams, Flushed, FramesFlush,
+        FramesSend, MembersParams, SendParams, Sent,
     },
     wire::{MESSAGE_MAX, PAYLOAD_MAX},
 };
@@ -52,6 +52,9 @@ pub struct SendTotals {
     pub first: Option<u64>,
     /// Sequence number of the latest accepted frame.
     pub last: Option<u64>,
+    /// Whether a receiver has not confirmed some frame within the spec's patience. It catches up
+    /// from kept frames, or sees a gap.
+    pub left_behind: bool,
 }
 
 /// A source's attachment, and the batches that its sinks may still lack.
@@ -70,7 +73,7 @@ pub struct Sender {
     /// Replies for the batches after the accepted ones.
     replies: FuturesOrdered<Pending<Result<Sent, CallError>>>,
     /// The flush in flight. It yields the number of batches that it confirms, from the first one.
-    flush: Fuse<Pending<Result<u64, CallError>>>,
+    flush: Fuse<Pending<Result<(u64, Flushed), CallError>>>,
     /// Completes when the attachment has ended, so that an idle source notices it too.
     ended: Fuse<Pending<CallError>>,
     /// Whether the node has denied a call since it last accepted frames.
@@ -156,7 +159,11 @@ impl Sender {
             biased;
             Some(sent) = self.replies.next() => self.on_reply(sent?),
             confirmed = &mut self.flush => {
-                self.window.confirm(confirmed?);
+                let (batches, flushed) = confirmed?;
+                self.window.confirm(batches);
+                if let (Some(seq), Some(first)) = (flushed.left_behind, self.totals.first) {
+                    self.totals.left_behind |= seq >= first;
+                }
                 Ok(())
             }
             error = &mut self.ended => Err(error),
@@ -333,9 +340,11 @@ impl Sender {
             if !is_final {
                 sleep(pause).await;
             }
-            match client.call(&FramesFlush { att, flow }).await {
-                Err(CallError::Fault(fault)) if fault.code == Code::Unsupported => Ok(accepted),
-                done => done.map(|_| accepted),
+            match client.call(&FlushParams(FramesFlush { att, flow })).await {
+                Err(CallError::Fault(fault)) if fault.code == Code::Unsupported => {
+                    Ok((accepted, Flushed::default()))
+                }
+                done => done.map(|flushed| (accepted, flushed)),
             }
         };
         self.flush = flush.boxed().fuse();

@@ -164,6 +164,21 @@ pub struct FramesFlush {
     pub flow: Option<u8>,
 }
 
+/// `frames.flush` with its whole result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct FlushParams(pub FramesFlush);
+
+/// Result of `frames.flush`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Flushed {
+    /// The last frame of the flow that a receiver has not confirmed within the spec's patience. It
+    /// may be one of an earlier source.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub left_behind: Option<u64>,
+}
+
 /// Item of `frames.recv`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
@@ -196,7 +211,7 @@ impl Frame {
     pub const NOTICE: u32 = 64;
 }
 
-bodies!(Sent, FramesRecv => recv, FramesFlush => flush);
+bodies!(Sent, FlushParams, Flushed, FramesRecv => recv, FramesFlush => flush);
 
 impl Body for FramesSend {
     fn read(item: &Bytes) -> Result<Self, Malformed> {

@@ -8,10 +8,10 @@ use crate::{
     body::Body,
     message::{
         AttachParams, Attached, ContentPut, ContentReport, ContentServing, ContentShow,
-        ContentView, ContentWant, Empty, Fault, MemberEvent, MembersParams, MembershipWatch,
-        NameForget, NameLine, NameList, NameSet, Names, OverlayShow, ReplicaPage, ReportParams,
-        Reported, ResolveParams, Resolved, RouteList, SendParams, Sent, ShareKeep, ShareLine,
-        ShareStop, Shares, TunnelForward, TunnelOpen, TunnelPermit,
+        ContentView, ContentWant, Empty, Fault, Flushed, MemberEvent, MembersParams,
+        MembershipWatch, NameForget, NameLine, NameList, NameSet, Names, OverlayShow, ReplicaPage,
+        ReportParams, Reported, ResolveParams, Resolved, RouteList, SendParams, Sent, ShareKeep,
+        ShareLine, ShareStop, Shares, TunnelForward, TunnelOpen, TunnelPermit,
         network::{NetworkUpdate, NetworkView},
         refresh::{AppRefresh, Refreshed},
         relay::RelayStatus,
@@ -95,6 +95,13 @@ macro_rules! extended {
     };
 }
 for_each_added_method!(extended);
+
+/// `frames.flush` has gained a result, but no parameter, and so stays a [`Request`].
+impl From<Reply<Empty>> for Reply<Flushed> {
+    fn from(reply: Reply<Empty>) -> Self {
+        reply.cast()
+    }
+}
 
 impl Extended {
     /// Returns the application that the parameters name.

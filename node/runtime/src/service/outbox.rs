@@ -9,7 +9,7 @@ mod sender;
 use std::sync::Arc;
 
 use opus_ipc::{
-    message::{Code, Empty, Fault, FramesFlush, SendParams, Sent},
+    message::{Code, Fault, Flushed, FramesFlush, SendParams, Sent},
     serve::Reply,
 };
 use opus_site::Ending;
@@ -27,7 +27,7 @@ const OUTBOX_MAX: usize = 64;
 #[derive(Debug)]
 pub(super) enum Job {
     Send(SendParams, Reply<Sent>),
-    Flush(FramesFlush, Reply<Empty>),
+    Flush(FramesFlush, Reply<Flushed>),
 }
 
 /// Sends the frames of one program in the order of its calls. When dropped, it fails the queued
@@ -45,7 +45,7 @@ pub(super) struct Outbox {
 enum OutboxStep {
     Send(SendParams, Reply<Sent>),
     /// In the group's queue. The receiver yields the position in the other one.
-    Flush(FramesFlush, Reply<Empty>, oneshot::Receiver<FlushMarks>),
+    Flush(FramesFlush, Reply<Flushed>, oneshot::Receiver<FlushMarks>),
     /// In the queue of direct messages: the place of a flush.
     Mark(oneshot::Sender<FlushMarks>),
 }
@@ -136,7 +136,7 @@ async fn run(
                         biased;
                         fault = ended(&mut end) => reply.err(fault),
                         () = reply.over() => {}
-                        done = flushed => reply.end(done.map(|()| Empty {})),
+                        done = flushed => reply.end(done),
                     }
                 });
             }

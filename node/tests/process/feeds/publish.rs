@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use rustix::process::Signal;
 use tokio::{io::AsyncReadExt, time::Instant};
 
-use super::network;
-use crate::bench::{Bench, Running, code, ends, eventually, noise};
+use super::{PUBLISH, network};
+use crate::bench::{Bench, Running, assert_has, code, ends, eventually, noise};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn live_bytes_arrive_before_the_input_ends() {
@@ -146,4 +146,34 @@ async fn key_or_permit_admits_a_publisher() {
     let permit = String::from_utf8(bench.run(&sign).await.stdout).unwrap();
     assert_eq!(exit(&format!("--permit {permit}")).await, 0);
     assert_eq!(exit("--key owner.key").await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn receiver_that_is_left_behind_is_reported() {
+    let (bench, [_a, b]) = network(["a", "b"], "multicast").await;
+    let mut sink = Running::start(&bench, "--socket b/s subscribe feed --lines --follow");
+    let mut source = Running::start(&bench, &format!("{PUBLISH} --sinks 1 --json"));
+    source.write("one\n").await;
+    assert_eq!(sink.line().await, "one");
+
+    b.signal(Signal::STOP);
+    source.write("two\n").await;
+    assert_eq!(source.exit().await, 0);
+    assert_has(&source.line().await, r#""left_behind":true"#);
+
+    b.signal(Signal::CONT);
+    assert_eq!(sink.line().await, "two");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn receiver_that_ends_with_the_stream_is_not_left_behind() {
+    let (bench, _nodes) = network(["a", "b"], "multicast").await;
+    bench.replace("file", "content");
+    let mut sink = Running::start(&bench, "--socket b/s subscribe feed --out copy");
+
+    let sent = bench
+        .json("--socket a/s publish feed --file file --sinks 1")
+        .await;
+    assert_eq!(sent["left_behind"], false);
+    assert_eq!(sink.exit().await, 0);
 }

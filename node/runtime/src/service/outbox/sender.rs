@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use opus_apps::{Delivery, Spec};
 use opus_core::{Contact, NodeId, OverlayId};
-use opus_ipc::message::{Code, Fault, SendParams, Sent};
+use opus_ipc::message::{Code, Fault, Flushed, SendParams, Sent};
 use opus_model::Class;
 use opus_relay::FlowId;
 use opus_site::Role;
@@ -112,7 +112,7 @@ impl ProgramSender {
         &self,
         flow: u8,
         marks: oneshot::Receiver<FlushMarks>,
-    ) -> impl Future<Output = Result<(), Fault>> + use<> {
+    ) -> impl Future<Output = Result<Flushed, Fault>> + use<> {
         let (sender, flow) = (self.clone(), self.flow(flow));
         let position = self.data.last_sent(flow);
         async move {
@@ -123,7 +123,11 @@ impl ProgramSender {
             if let Ok(marks) = marks.await {
                 sender.direct.flush(&marks, sender.patience).await;
             }
-            Ok(())
+
+            let stats = sender.data.inspect(|forward| forward.stats(flow));
+            let mut flushed = Flushed::default();
+            flushed.left_behind = stats.map(|stats| stats.left_behind).filter(|&seq| seq > 0);
+            Ok(flushed)
         }
     }
 
