@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Bits of a root epoch below the boot count.
-const EPOCH_SHIFT: u32 = 16;
+pub(crate) const EPOCH_SHIFT: u32 = 16;
 /// Bits of a sequence number below the boot count (`docs/ipc.md`, "Delivery").
 const SEQUENCE_SHIFT: u32 = 40;
 

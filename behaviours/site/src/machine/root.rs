@@ -22,7 +22,7 @@ use crate::{
     apps::sync,
     command::{Ending, Event, Refusal},
     config,
-    ctx::Ctx,
+    ctx::{Ctx, EPOCH_SHIFT},
     membership::{Phase, Stage, census},
     root::{Handover, Roster},
     timer::Timer,
@@ -38,6 +38,7 @@ impl Site {
         announcement: &RootAnnouncement,
     ) {
         let (ctx, overlay, root) = (&mut self.ctx, announcement.overlay, &announcement.root);
+        let known_epoch = ctx.directory.root(overlay).map_or(0, |known| known.epoch);
         if !ctx.access.verify_root(&ctx.directory, announcement)
             || !sync::spread_root(ctx, Some(from), announcement)
         {
@@ -58,6 +59,11 @@ impl Site {
         }
 
         let (is_rooted, takeover) = (membership.is_rooted(), &mut membership.takeover);
+        if announcement.epoch >> EPOCH_SHIFT > known_epoch >> EPOCH_SHIFT {
+            // It has restarted, so it was dead and not out of reach. It may well die again.
+            takeover.forget_override(root.id);
+        }
+
         if !is_rooted {
             if let Some(claim) = takeover.claim()
                 && !announcement.gone

@@ -123,7 +123,7 @@ impl Takeover {
         self.overridden = Some((root, now));
     }
 
-    /// Allows overriding `root` again, because it has answered this node.
+    /// Allows overriding `root` again, because it has answered this node or has restarted.
     pub(crate) fn forget_override(&mut self, root: NodeId) {
         self.overridden.take_if(|(id, _)| *id == root);
     }

@@ -401,3 +401,24 @@ fn roots_that_cannot_dial_each_other_stop_outbidding() {
     let changes = epoch(&net) - first;
     assert!(changes <= 6, "the root changed {changes} times");
 }
+
+#[test]
+fn root_that_crashes_at_each_start_is_replaced_each_time() {
+    let (mut net, overlay) = timed(3, AppKind::MultiSender);
+    net.run_for(Duration::from_secs(1));
+    let directory = &net.machine(node(2)).ctx.directory;
+    let mut announcement = directory.root(overlay).unwrap().clone();
+    assert_eq!(announcement.root.id, node(0));
+    net.crash(node(0));
+    attach(&mut net, 1, 1, Role::Source);
+
+    for start in 1..5 {
+        net.run_for(Duration::from_secs(20));
+        assert_eq!(state(&net, 1, overlay), AppState::Rooted, "start {start}");
+
+        // Only its announcement outlives the next start.
+        announcement.epoch += 1 << crate::ctx::EPOCH_SHIFT;
+        let root = Some(announcement.clone());
+        receive(&mut net, 1, 2, Message::Have { signed: None, root });
+    }
+}
