@@ -137,6 +137,10 @@ impl Invite {
             path: dir.to_owned(),
             error,
         })?;
+
+        // Two commands at once must not mix their files. Some file systems cannot lock.
+        let _lock = fs::File::open(dir).and_then(|dir| dir.lock().map(|()| dir));
+
         let key = match self.access {
             Access::Key(key) => {
                 let text = PreSharedKey::new(key).to_key_file();

@@ -5,13 +5,16 @@ use std::{fs, net::SocketAddr, os::unix::fs::PermissionsExt, path::Path, time::D
 
 use tokio::{io::AsyncReadExt, net::UdpSocket, time::timeout};
 
-use crate::bench::{Bench, Namespaces, Node, printed, send_from, until};
+use crate::bench::{Bench, Namespaces, Node, Running, printed, send_from, until};
 
 const PAGE: &str = include_str!("../../../docs/security.md");
 const HOST: [u8; 4] = [192, 0, 2, 1];
 const STRANGER: [u8; 4] = [192, 0, 2, 2];
 const LOCALHOST: [u8; 4] = [127, 0, 0, 1];
 const SILENCE: Duration = Duration::from_secs(1);
+/// In a new namespace, the system chooses no lower port.
+const EPHEMERAL_MIN: u16 = 32_768;
+
 /// A DNS query for `wiki.opus`, type A.
 const QUERY: &[u8] = b"\0\x01\0\0\0\x01\0\0\0\0\0\0\x04wiki\x04opus\0\0\x01\0\x01";
 
@@ -32,6 +35,10 @@ fn is_listed(heading: &str, found: &str) -> bool {
             Some(prefix) => found.starts_with(prefix),
             None => found == term.trim_end_matches('/'),
         })
+}
+
+fn is_fixed(listener: &str) -> bool {
+    listed("## Sockets").contains(&listener)
 }
 
 /// All listeners in this network namespace as the page writes them, each with its port.
@@ -75,7 +82,8 @@ async fn assert_useless_to_a_stranger(listener: &str, port: u16) {
             .unwrap();
         socket.send_to(QUERY, to).await.unwrap();
         let mut reply = [0; 1_500];
-        drop(timeout(SILENCE, socket.recv(&mut reply)).await);
+        let has_replied = timeout(SILENCE, socket.recv(&mut reply)).await.is_ok();
+        assert!(!has_replied || is_fixed(listener), "{listener} replies");
         assert!(
             !String::from_utf8_lossy(&reply).contains("wiki"),
             "{listener}"
@@ -112,7 +120,9 @@ async fn check(start: &str, flags: &str) {
     bench.json("id new --psk --out psk").await;
     bench.replace("www/index.html", "the wiki");
 
-    let command = bench.command(&format!("{start} --socket n/s --data-dir n/d"));
+    let command = bench.command(&format!(
+        "{start} --socket n/s --data-dir n/d --set names.listen=127.0.0.1:53"
+    ));
     let mut node = Node::new(command, bench.path("n")).started().await;
     for line in [
         &format!("deploy www --name wiki --copies 0 {flags}"),
@@ -132,6 +142,17 @@ async fn check(start: &str, flags: &str) {
         .await;
     }
 
+    let _bridge = Running::start(&bench, "--socket n/s bridge cam --in udp://127.0.0.1:9001");
+    until("DNS and the bridge listen", async || {
+        let ports: Vec<_> = listeners(&bench)
+            .await
+            .into_iter()
+            .map(|(_, port)| port)
+            .collect();
+        ports.contains(&53) && ports.contains(&9_001)
+    })
+    .await;
+
     let listeners = listeners(&bench).await;
     assert!(
         listeners
@@ -139,10 +160,14 @@ async fn check(start: &str, flags: &str) {
             .any(|(listener, _)| listener == "tcp any:4801"),
         "{listeners:?}"
     );
-    for (listener, _) in &listeners {
+    for (listener, port) in &listeners {
         assert!(
             is_listed("## Sockets", listener),
             "the page lacks {listener}"
+        );
+        assert!(
+            listener.contains("loopback") || *port >= EPHEMERAL_MIN || is_fixed(listener),
+            "the page lacks the fixed port of {listener}"
         );
     }
     let attempts = listeners

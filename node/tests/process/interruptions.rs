@@ -1,7 +1,7 @@
 //! Each command that changes a running node is killed after each of its requests, run twice at
 //! once, and run between a start and a crash. A site must stay in service throughout.
 
-use std::{fs, io, process::Stdio};
+use std::{collections::BTreeMap, fs, io, path::Path, process::Stdio};
 
 use opus_apps::PeerName;
 use opus_core::NodeId;
@@ -10,13 +10,13 @@ use tokio::{
     net::{TcpListener, UnixListener, UnixStream},
 };
 
-use crate::bench::{Bench, Namespaces, Node, TCP, assert_has, code, printed, serves, until};
+use crate::bench::{Bench, Namespaces, Node, TCP, assert_has, code, ends, printed, serves, until};
 
 /// Later requests only poll.
 const REQUESTS_MAX: usize = 14;
 
 /// A command and its effect. `#` stands for a fresh number, `PEER` for a peer id that follows from
-/// it, and `OWNER` for the owner.
+/// it, `OWNER` for the owner, and `CODE` for the code that the commands before have printed.
 #[derive(Clone, Copy)]
 struct ChangeCase {
     /// The commands that it needs first.
@@ -50,7 +50,7 @@ const DEPLOY_SPEC: &str = "app deploy x#.app";
 const DEPLOY_SITE: &str = "deploy www --name x# --copies 0";
 
 #[rustfmt::skip]
-const SETTINGS: [ChangeCase; 9] = [
+const SETTINGS: [ChangeCase; 10] = [
     case(&[], BAN, "limit", "x#."),
     case(&[BAN], "app unban x#.OWNER", "limit", "!x#."),
     case(&[], PIN, "name", "x#."),
@@ -59,6 +59,7 @@ const SETTINGS: [ChangeCase; 9] = [
     case(&[GATEWAY], "gateway remove http://x#.test", "gateway", "!x#."),
     case(&[], "forward site #:80 --keep", "shares", "#:80"),
     case(&[], "invite --label x#.", "members", "x#."),
+    case(&["invite --label x#."], "invite --cancel CODE", "members", "!x#."),
     case(&[], "expel PEER", "members", "PEER"),
 ];
 
@@ -79,6 +80,7 @@ struct ChangedNode {
     bench: Bench,
     owner: String,
     last_number: u32,
+    codes: BTreeMap<u32, String>,
 }
 
 impl ChangedNode {
@@ -87,6 +89,7 @@ impl ChangedNode {
         text.replace('#', &number.to_string())
             .replace("OWNER", &self.owner)
             .replace("PEER", &peer)
+            .replace("CODE", self.codes.get(&number).map_or("", String::as_str))
     }
 
     fn line(&self, text: &str, number: u32) -> String {
@@ -103,7 +106,10 @@ impl ChangedNode {
             .sign(&format!("next{number}"), &spec.replace("= 1", "= 2"))
             .await;
         for command in case.before {
-            self.bench.text(&self.line(command, number)).await;
+            let output = self.bench.text(&self.line(command, number)).await;
+            if let Some(code) = output.split_whitespace().last() {
+                self.codes.insert(number, code.to_owned());
+            }
         }
         number
     }
@@ -150,7 +156,7 @@ impl ChangedNode {
         true
     }
 
-    async fn check(&mut self, case: ChangeCase) {
+    async fn cancel_at_each_step(&mut self, case: ChangeCase) {
         // The first request is the greeting.
         for count in 2..=REQUESTS_MAX {
             let number = self.prepare(case).await;
@@ -165,6 +171,10 @@ impl ChangedNode {
                 break;
             }
         }
+    }
+
+    async fn check(&mut self, case: ChangeCase) {
+        self.cancel_at_each_step(case).await;
 
         let numbers = [self.prepare(case).await, self.prepare(case).await];
         let [first, second] = numbers.map(|number| self.line(case.command, number));
@@ -182,10 +192,7 @@ impl ChangedNode {
     }
 }
 
-async fn check_all(cases: &[ChangeCase]) {
-    if !Namespaces::NETWORK.enter().await {
-        return;
-    }
+async fn node_with_site() -> ChangedNode {
     let bench = Bench::new();
     let server = TcpListener::bind("127.0.0.1:81").await.unwrap();
     tokio::spawn(async move { while server.accept().await.is_ok() {} });
@@ -211,12 +218,20 @@ async fn check_all(cases: &[ChangeCase]) {
         .await;
 
     let owner = guarded.split_once('.').unwrap().1.to_owned();
-    let mut changed = ChangedNode {
+    ChangedNode {
         node,
         bench,
         owner,
         last_number: 2_000,
-    };
+        codes: BTreeMap::new(),
+    }
+}
+
+async fn check_all(cases: &[ChangeCase]) {
+    if !Namespaces::NETWORK.enter().await {
+        return;
+    }
+    let mut changed = node_with_site().await;
     for &case in cases {
         changed.check(case).await;
     }
@@ -267,4 +282,68 @@ async fn rival_specs_of_a_partition_have_one_lasting_winner() {
         &bench.json("--socket a/s app show db").await.to_string(),
         r#""connect":"owner""#,
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changes_of_limits_survive_interruptions() {
+    if !Namespaces::NETWORK.enter().await {
+        return;
+    }
+    let mut changed = node_with_site().await;
+    let month = case(&[], "limit --month #GB", "limit", ":#000000000,");
+    let disk = case(&[], "limit --disk #MB", "limit", ":#000000,");
+    changed.cancel_at_each_step(month).await;
+
+    changed.restart().await;
+    let lines = [month.command, "reload", disk.command].map(|line| changed.line(line, 777));
+    futures::future::join_all(lines.iter().map(|line| changed.bench.text(line))).await;
+    for _ in 0..2 {
+        changed.await_effect(month, 777).await;
+        changed.await_effect(disk, 777).await;
+        changed.restart().await;
+    }
+}
+
+fn count_files(dir: &Path) -> usize {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.map(|entry| 1 + count_files(&entry.path())).sum()
+}
+
+/// Runs `words` in a new home, kills it once it has created `files` files, and repeats it. Also
+/// returns whether the first run got as far as its socket.
+async fn start_after_a_kill(words: &str, files: usize) -> (Node, Bench, bool) {
+    let home = Bench::new();
+    let line = format!("{words} --socket n/s --data-dir n/d --listen {TCP} --no-mdns");
+    let mut node = Node::new(home.command(&line), home.path("n"));
+    let before = count_files(&home.path(""));
+
+    node.spawn();
+    ends("the next file", async {
+        while count_files(&home.path("")) < before + files && !node.socket.exists() {
+            tokio::task::yield_now().await;
+        }
+    })
+    .await;
+    let is_last_step = node.socket.exists();
+    node.kill().await;
+
+    (node.started().await, home, is_last_step)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn create_and_join_can_be_repeated_after_a_kill_at_each_file() {
+    for files in 1.. {
+        let (_server, home, has_created) = start_after_a_kill("create", files).await;
+        let invitation = home.json("--socket n/s invite").await;
+        let join = format!("join {}", invitation["code"].as_str().unwrap());
+        let (guest, _guest_home, has_joined) = start_after_a_kill(&join, files).await;
+
+        until("the guest is a member", async || {
+            guest.status().await.membership.as_deref() == Some("member")
+        })
+        .await;
+        if has_created && has_joined {
+            break;
+        }
+    }
 }

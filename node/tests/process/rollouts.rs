@@ -26,6 +26,13 @@ const NAMES: [&str; 4] = ["a", "b", "holder", "gateway"];
 const HOLDER: usize = 2;
 const GATEWAY: usize = 3;
 
+/// The previous release may not exist, or be only at a node that is down.
+const ROLLBACK_REFUSALS: [&str; 3] = [
+    "has no previous content",
+    "only the node of the last deploy",
+    "no node can serve this release",
+];
+
 /// Each number is an index into [`NAMES`].
 #[derive(Clone, Copy, Debug)]
 enum RolloutStep {
@@ -195,8 +202,10 @@ impl HostedSite {
                         NAMES[owner]
                     ))
                     .await;
-                // The previous release may not exist.
-                assert!(code(&output) <= 1, "{output:?}");
+                let is_refused = ROLLBACK_REFUSALS
+                    .iter()
+                    .any(|cause| errors(&output).contains(cause));
+                assert_eq!(code(&output), i32::from(is_refused), "{output:?}");
             }
             RolloutStep::Crash(node) => {
                 self.revive(node).await;

@@ -72,11 +72,18 @@ pub fn check_safety(plan: &Plan, history: &History, slack: Duration) -> Vec<Brea
     let facts = Facts::of(history);
     let mut breaches = connections::check_safety(history, &facts.outages, slack);
     let mut versions = BTreeMap::new();
+    // A node that is restored may go back once after each stop.
+    let mut may_regress = BTreeSet::new();
     for (at, record) in history {
+        if let Observation::Down(stopped) = *record
+            && plan.restores(stopped)
+        {
+            may_regress.extend(App::ALL.map(|app| (app, stopped)));
+        }
         if let Observation::Version { app, node, version } = *record
             && let Some(before) = versions.insert((app, node), version)
             && version < before
-            && !plan.restores(node)
+            && !may_regress.remove(&(app, node))
         {
             let evidence = format!("{app:?} went from version {before} to {version}");
             breaches.push(Breach::new("spec-regressed", *at, node, evidence));

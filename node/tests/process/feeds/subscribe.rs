@@ -37,18 +37,14 @@ async fn late_subscriber_starts_with_kept_lines() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unfinished_stream_is_written_but_no_success() {
-    let (bench, [_a]) = network(["a"], "multicast").await;
-    let stops = [(Signal::INT, 1), (Signal::TERM, 143), (Signal::ALARM, 142)];
-    let start = |exit| Running::start(&bench, &format!("--socket a/s subscribe feed --out {exit}"));
-    let sinks = stops.map(|(_, exit)| start(exit));
-    let mut source = Running::start(&bench, "--socket a/s publish feed --sinks 1");
-    for (mut sink, (signal, exit)) in sinks.into_iter().zip(stops) {
-        let path = bench.path(&exit.to_string());
-        eventually("the first frame", async || {
-            source.write("x").await;
-            (fs::metadata(&path).ok()?.len() > 0).then_some(())
-        })
-        .await;
+    for (signal, exit) in [(Signal::INT, 1), (Signal::TERM, 143), (Signal::ALARM, 142)] {
+        // Each sink needs a stream of its own: one that misses the start always exits with 1.
+        let (bench, [_a]) = network(["a"], "multicast").await;
+        let mut sink = Running::start(&bench, "--socket a/s subscribe feed --out copy");
+        let mut source = Running::start(&bench, "--socket a/s publish feed --sinks 1");
+        source.write("x").await;
+        file_becomes(&bench, "copy", "x").await;
+
         sink.signal(signal);
         assert_eq!(sink.exit().await, exit);
     }

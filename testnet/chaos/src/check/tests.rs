@@ -245,3 +245,27 @@ fn rejects_a_changed_payload() {
         None
     );
 }
+
+#[test]
+fn restored_node_may_go_back_only_after_its_stop() {
+    let mut plan = plan(App::Complete);
+    plan.schedule.push(crate::Fault {
+        number: 1,
+        at: Duration::ZERO,
+        lasts: Duration::ZERO,
+        nodes: vec![RECEIVER],
+        what: crate::Disturbance::Restart(crate::Shutdown::Restore),
+    });
+
+    for (text, expected) in [
+        ("1:version=3 2:version=2", "spec-regressed"),
+        ("1:version=3 2:down=1 3:up=1 4:version=2", ""),
+        (
+            "1:version=3 2:down=1 3:up=1 4:version=2 5:version=1",
+            "spec-regressed",
+        ),
+    ] {
+        let breaches = check_safety(&plan, &history(App::Complete, text), Duration::ZERO);
+        assert_eq!(promises(&breaches), expected, "{text}");
+    }
+}

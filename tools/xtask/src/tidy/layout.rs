@@ -61,7 +61,8 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
         if has_columns(file) {
             findings.extend(check_columns(file, text));
         }
-        if file.starts_with("testnet/scenarios/") && extension_of(file) == Some("toml") {
+        let is_scenario = file.starts_with("testnet/scenarios/") && !file.contains("/samples/");
+        if is_scenario && extension_of(file) == Some("toml") {
             findings.extend(check_scenario(file, tree));
         }
     }
