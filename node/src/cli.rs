@@ -73,7 +73,10 @@ use self::{
     exit::{Exit, Failure},
     output::Output,
 };
-use crate::daemon::{StartedBy, flush_log, write_stderr};
+use crate::{
+    daemon::{StartedBy, flush_log, write_stderr},
+    invite::InviteLock,
+};
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
@@ -145,7 +148,7 @@ fn has_token(text: &str) -> bool {
 fn dispatch(cli: &Cli, output: &mut Output) -> Result<Exit, Failure> {
     let global = &cli.global;
     match &cli.command {
-        Command::Run(args) => run::run(global, args, StartedBy::Run),
+        Command::Run(args) => run::run(global, args, StartedBy::Run, InviteLock::default()),
         Command::Create(args) => create::create(global, args),
         Command::Join(args) => invite::join(global, args),
         Command::Invite(args) => blocking(invite::invite(global, args, output)),

@@ -39,7 +39,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 pub(crate) use self::admission::StartedBy;
 use self::{admission::Entrance, anchors::Anchors, error::system, files::Files};
-use crate::{runner::Runner, systemd::Notifier};
+use crate::{invite::InviteLock, runner::Runner, systemd::Notifier};
 
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use self::metrics::fuzz_request;
@@ -49,11 +49,19 @@ pub use self::{
     log::{FilterHandle, flush_log, set_log_format, start_log, write_stderr},
 };
 
+async fn until_second_signal(drained: impl Future<Output = ()>, signals: &mut Signals) {
+    tokio::select! {
+        () = drained => {}
+        () = signals.next() => tracing::warn!("received a second signal, exiting immediately"),
+    }
+}
+
 /// Runs a node until a signal or a client ends it. Start the log first.
 /// `run_kept` runs a kept `share` or `forward`.
 pub(crate) async fn run(
     settings: Settings,
     started_by: StartedBy,
+    invite_lock: InviteLock,
     log: Option<Arc<dyn LogControl>>,
     run_kept: fn(&KeptRun),
 ) -> Result<(), RunError> {
@@ -71,6 +79,7 @@ pub(crate) async fn run(
     let identity = files.identity.clone();
     let mut entrance = Entrance::open(&dir, &config, &identity, started_by).await?;
     let (runtime, handle) = parts::build(&config, &files, entrance.gatekeeper.clone())?;
+    drop(invite_lock);
     files.hand_over(&dir, &handle).await;
     let runner = Runner::new(handle.clone(), settings.clone(), dir.clone());
     let specs = Specs::open(&dir, &config.network, &handle).await;
@@ -117,10 +126,7 @@ pub(crate) async fn run(
         files.uplink.save(&handle).await;
         tokio::join!(specs.flush(&handle), files.close(), limiter.close());
     };
-    tokio::select! {
-        () = drained => {}
-        () = signals.next() => tracing::warn!("received a second signal, exiting immediately"),
-    }
+    until_second_signal(drained, &mut signals).await;
     service.tunnels().close().await;
     scraped.abort();
     hangups.abort();

@@ -8,6 +8,7 @@ pub mod addresses;
 mod code;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod fuzz;
+mod lock;
 mod proposal;
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,7 @@ use opus_core::NodeId;
 use opus_member::Ticket;
 use opus_text::file::read_document;
 
+pub(crate) use self::lock::InviteLock;
 pub use self::{code::CodeError, proposal::Proposal};
 pub use opus_config::JOINED_FILE;
 
@@ -137,9 +139,6 @@ impl Invite {
             path: dir.to_owned(),
             error,
         })?;
-
-        // Two commands at once must not mix their files. Some file systems cannot lock.
-        let _lock = fs::File::open(dir).and_then(|dir| dir.lock().map(|()| dir));
 
         let key = match self.access {
             Access::Key(key) => {

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     daemon::StartedBy,
-    invite::{Access, Invite, JOINED_FILE},
+    invite::{Access, Invite, InviteLock, JOINED_FILE},
 };
 
 /// Options of `create`.
@@ -30,6 +30,7 @@ pub(super) struct CreateArgs {
 pub(super) fn create(global: &Global, args: &CreateArgs) -> Result<Exit, Failure> {
     let sources = run::prepare(global, &args.run)?;
     let dir = join::config_dir(&sources)?;
+    let lock = InviteLock::acquire(&dir).map_err(Failure::cannot("lock", &dir))?;
     let (current, _) = Config::load(&sources.clone().without_pipe())?;
     let path = args.key.path()?;
     if let Some(public) = current.net.network_key {
@@ -47,7 +48,7 @@ pub(super) fn create(global: &Global, args: &CreateArgs) -> Result<Exit, Failure
             return Err(Failure::failed(message).help(help));
         };
         let key = NetworkKey::new(&current.network, *key.secret());
-        return run::run(global, &args.run, StartedBy::Create(key));
+        return run::run(global, &args.run, StartedBy::Create(key), lock);
     }
     let (own, _) = Config::load(&join::without_invitations(sources.clone()))?;
     let shared_key = own.net.psk_file.as_deref().map(Access::from_key_file);
@@ -78,5 +79,5 @@ pub(super) fn create(global: &Global, args: &CreateArgs) -> Result<Exit, Failure
     }
     note("the network is closed; `opus-node invite` prints a code for another node");
     let key = NetworkKey::new(&settings.network, *key.secret());
-    run::run(global, &args.run, StartedBy::Create(key))
+    run::run(global, &args.run, StartedBy::Create(key), lock)
 }

@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{
     daemon::StartedBy,
-    invite::{ADDRESSES_MAX, Access, Backup, CodeError, Invite, Proposal, addresses},
+    invite::{ADDRESSES_MAX, Access, Backup, CodeError, Invite, InviteLock, Proposal, addresses},
 };
 
 /// A node's socket answers shortly before its listeners are up; `invite` waits this often.
@@ -138,6 +138,7 @@ pub(super) fn join(global: &Global, args: &JoinArgs) -> Result<Exit, Failure> {
     // An error in the other settings must not leave a stored invitation behind.
     let (_, own) = Config::load(&without_invitations(sources.clone()))?;
     confirm(&mut invite, args.yes, sources.clone());
+    let lock = InviteLock::acquire(&dir).map_err(Failure::cannot("lock", &dir))?;
     let backup = Backup::of(&dir);
     let file = join::store(&invite, &dir, &sources)?;
     if invite.access == Access::Private && own.value(&keys::PSK_FILE).is_none() {
@@ -147,7 +148,7 @@ pub(super) fn join(global: &Global, args: &JoinArgs) -> Result<Exit, Failure> {
         );
     }
     warn_of_overrides(&invite, &dir, run::prepare(global, &args.run)?);
-    run::run(global, &args.run, StartedBy::Join).map_err(|mut failure| {
+    run::run(global, &args.run, StartedBy::Join, lock).map_err(|mut failure| {
         if failure.exit == Exit::Denied && backup.restore(&dir).is_ok() {
             return failure.help("ask for a new code; your settings are as before");
         }

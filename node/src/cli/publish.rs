@@ -2,7 +2,7 @@
 //!
 //! Input leaves as soon as it is read, and the last frame is marked as the end of the stream. If
 //! that frame has left before the input ends, an empty frame marks the end instead. In a complete
-//! application, every joined sink has all frames when the command exits, unless it warns.
+//! application, every sink that is still joined has all frames at the exit, or the command warns.
 
 mod batch;
 pub(super) mod credentials;

@@ -15,11 +15,17 @@ use super::{
 };
 use crate::{
     daemon::{self, RunError, StartedBy},
+    invite::InviteLock,
     sys,
 };
 
 /// Runs a node until a signal or a client stops it.
-pub(super) fn run(global: &Global, args: &RunArgs, by: StartedBy) -> Result<Exit, Failure> {
+pub(super) fn run(
+    global: &Global,
+    args: &RunArgs,
+    by: StartedBy,
+    lock: InviteLock,
+) -> Result<Exit, Failure> {
     catch_hangups();
     let settings = Settings::load(prepare(global, args)?)?;
     for warning in &settings.merged().warnings {
@@ -36,6 +42,7 @@ pub(super) fn run(global: &Global, args: &RunArgs, by: StartedBy) -> Result<Exit
     let ended = runtime.block_on(daemon::run(
         settings,
         by,
+        lock,
         Some(Arc::new(log)),
         super::shares::run_kept,
     ));

@@ -27,7 +27,7 @@ use super::{
     output::{Output, print_error},
 };
 use crate::{
-    invite::{Access, Invite},
+    invite::{Access, Invite, InviteLock},
     systemd::{self, Scope, Unit, UnitError},
 };
 
@@ -135,6 +135,8 @@ fn install(args: &InstallArgs, output: &mut Output) -> Result<Exit, Failure> {
     }
     manager.create_accounts()?;
     if let Some(invite) = &invite {
+        let _lock =
+            InviteLock::acquire(&config_dir).map_err(Failure::cannot("lock", &config_dir))?;
         // A user's data directory depends on the network.
         if let Ok(old) = self::config(self::directories(scope), None, &config_dir) {
             super::join::keep_limits(&old.data_dir, &config.data_dir)?;

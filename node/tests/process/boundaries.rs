@@ -103,6 +103,30 @@ fn assert_files_are_listed_and_private(dir: &Path) {
     }
 }
 
+async fn assert_listeners_are_listed_and_closed(bench: &Bench) {
+    let listeners = listeners(bench).await;
+    assert!(
+        listeners
+            .iter()
+            .any(|(listener, _)| listener == "tcp any:4801"),
+        "{listeners:?}"
+    );
+    for (listener, port) in &listeners {
+        assert!(
+            is_listed("## Sockets", listener),
+            "the page lacks {listener}"
+        );
+        assert!(
+            listener.contains("loopback") || *port >= EPHEMERAL_MIN || is_fixed(listener),
+            "the page lacks the fixed port of {listener}"
+        );
+    }
+    let attempts = listeners
+        .iter()
+        .map(|(listener, port)| assert_useless_to_a_stranger(listener, *port));
+    futures::future::join_all(attempts).await;
+}
+
 /// Starts a node by `start` with its default listeners, and deploys a site with `flags`.
 async fn check(start: &str, flags: &str) {
     if !Namespaces::NETWORK.enter().await {
@@ -153,27 +177,7 @@ async fn check(start: &str, flags: &str) {
     })
     .await;
 
-    let listeners = listeners(&bench).await;
-    assert!(
-        listeners
-            .iter()
-            .any(|(listener, _)| listener == "tcp any:4801"),
-        "{listeners:?}"
-    );
-    for (listener, port) in &listeners {
-        assert!(
-            is_listed("## Sockets", listener),
-            "the page lacks {listener}"
-        );
-        assert!(
-            listener.contains("loopback") || *port >= EPHEMERAL_MIN || is_fixed(listener),
-            "the page lacks the fixed port of {listener}"
-        );
-    }
-    let attempts = listeners
-        .iter()
-        .map(|(listener, port)| assert_useless_to_a_stranger(listener, *port));
-    futures::future::join_all(attempts).await;
+    assert_listeners_are_listed_and_closed(&bench).await;
 
     assert_files_are_listed_and_private(&bench.path("n/d"));
     node.stop().await;

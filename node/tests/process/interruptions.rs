@@ -10,7 +10,9 @@ use tokio::{
     net::{TcpListener, UnixListener, UnixStream},
 };
 
-use crate::bench::{Bench, Namespaces, Node, TCP, assert_has, code, ends, printed, serves, until};
+use crate::bench::{
+    Bench, Namespaces, Node, TCP, assert_has, code, ends, errors, printed, serves, until,
+};
 
 /// Later requests only poll.
 const REQUESTS_MAX: usize = 14;
@@ -346,4 +348,38 @@ async fn create_and_join_can_be_repeated_after_a_kill_at_each_file() {
             break;
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_one_of_two_simultaneous_joins_has_an_effect() {
+    let flags = format!("--socket n/s --data-dir n/d --listen {TCP} --no-mdns");
+    let (mut servers, mut lines) = (Vec::new(), Vec::new());
+    for name in ["first", "second"] {
+        let home = Bench::new();
+        let create = home.command(&format!("create --network {name} {flags}"));
+        let node = Node::new(create, home.path("n")).started().await;
+        let invitation = home.json("--socket n/s invite").await;
+        lines.push(format!(
+            "join {} {flags}",
+            invitation["code"].as_str().unwrap()
+        ));
+        servers.push((node, home));
+    }
+
+    let home = Bench::new();
+    fs::create_dir(home.path("n")).unwrap();
+    let joins = lines.iter().map(|line| Box::pin(home.run(line)));
+    let (refused, loser, _running) = futures::future::select_all(joins).await;
+    assert_has(&errors(&refused), "nothing has changed");
+
+    let winner = ["second", "first"][loser];
+    assert_has(
+        &fs::read_to_string(home.path(".config/opus/joined.toml")).unwrap(),
+        winner,
+    );
+    until("the winner is a member", async || {
+        let status = home.json("--socket n/s status").await;
+        status["network"] == winner && status["membership"] == "member"
+    })
+    .await;
 }

@@ -159,7 +159,11 @@ async fn receiver_that_is_left_behind_is_reported() {
     b.signal(Signal::STOP);
     source.write("two\n").await;
     assert_eq!(source.exit().await, 0);
-    assert_has(&source.line().await, r#""left_behind":true"#);
+    let mut summary = String::new();
+    while !summary.ends_with('}') {
+        summary += &source.line().await;
+    }
+    assert_has(&summary, r#""left_behind": true"#);
 
     b.signal(Signal::CONT);
     assert_eq!(sink.line().await, "two");
