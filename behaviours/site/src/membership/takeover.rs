@@ -13,8 +13,9 @@ use crate::{
     wire::{FormerSource, Message},
 };
 
-/// Time for which this node does not override the same root again, unless the tree reports it as
-/// lost. Otherwise two senders that cannot reach each other would alternate as the root forever.
+/// Longest time for which this node does not override the same root again, unless the tree reports
+/// it as lost. Otherwise two senders that cannot reach each other would keep alternating as the
+/// root. The time doubles from [`CONTEST_TIME`], because that root may die just after its return.
 const OVERRIDE_BACKOFF: Duration = Duration::from_secs(600);
 /// Time after an override in which the same root's return proves that it is alive. It covers one
 /// unanswered claim of each node, three times over.
@@ -33,6 +34,8 @@ pub(crate) struct Takeover {
     claim: Option<RootClaim>,
     /// The root that this node last overrode, and when.
     overridden: Option<(NodeId, Time)>,
+    /// Time for which that root is not overridden again.
+    override_backoff: Duration,
     /// End of the [`NEW_ROOT_GRACE`] of the known root.
     grace_until: Time,
     /// When the children were last notified that the root is lost.
@@ -120,6 +123,12 @@ impl Takeover {
     }
 
     pub(crate) fn record_override(&mut self, now: Time, root: NodeId) {
+        let is_repeated = self.overridden.is_some_and(|(earlier, _)| earlier == root);
+        self.override_backoff = if is_repeated {
+            (self.override_backoff * 2).min(OVERRIDE_BACKOFF)
+        } else {
+            CONTEST_TIME
+        };
         self.overridden = Some((root, now));
     }
 
@@ -151,7 +160,7 @@ impl Takeover {
     /// Returns whether this node recently overrode `root`. If that node is the root again, it is
     /// alive and only this node cannot reach it.
     pub(crate) fn has_overridden(&self, now: Time, root: NodeId) -> bool {
-        is_recent(self.overridden, now, root, OVERRIDE_BACKOFF)
+        is_recent(self.overridden, now, root, self.override_backoff)
     }
 
     /// Returns whether this node overrode `root` within [`CONTEST_TIME`].

@@ -400,10 +400,25 @@ fn roots_that_cannot_dial_each_other_stop_outbidding() {
     net.run_for(Duration::from_secs(10));
     let changes = epoch(&net) - first;
     assert!(changes <= 6, "the root changed {changes} times");
+
+    net.run_for(Duration::from_secs(3_600));
+    let settled = epoch(&net);
+    net.run_for(Duration::from_secs(600));
+    assert!(epoch(&net) - settled <= 6, "the backoff has not grown");
 }
 
 #[test]
 fn root_that_crashes_at_each_start_is_replaced_each_time() {
+    crash_after_each_announcement(1 << crate::ctx::EPOCH_SHIFT, &[20, 20, 20, 20]);
+}
+
+#[test]
+fn root_that_crashes_after_outbidding_is_replaced() {
+    crash_after_each_announcement(1, &[20, 60]);
+}
+
+/// Node 1 must be the root after each wait. The dead node 0 then exceeds its epoch by `step`.
+fn crash_after_each_announcement(step: u64, waits_s: &[u64]) {
     let (mut net, overlay) = timed(3, AppKind::MultiSender);
     net.run_for(Duration::from_secs(1));
     let directory = &net.machine(node(2)).ctx.directory;
@@ -412,12 +427,13 @@ fn root_that_crashes_at_each_start_is_replaced_each_time() {
     net.crash(node(0));
     attach(&mut net, 1, 1, Role::Source);
 
-    for start in 1..5 {
-        net.run_for(Duration::from_secs(20));
+    for (start, &wait_s) in waits_s.iter().enumerate() {
+        net.run_for(Duration::from_secs(wait_s));
         assert_eq!(state(&net, 1, overlay), AppState::Rooted, "start {start}");
 
         // Only its announcement outlives the next start.
-        announcement.epoch += 1 << crate::ctx::EPOCH_SHIFT;
+        let directory = &net.machine(node(1)).ctx.directory;
+        announcement.epoch = directory.root(overlay).unwrap().epoch + step;
         let root = Some(announcement.clone());
         receive(&mut net, 1, 2, Message::Have { signed: None, root });
     }
