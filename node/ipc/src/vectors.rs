@@ -77,6 +77,7 @@ pub const FIRST_TYPES: &[BodyTypes] = for_each_method!(first_types);
 pub const ADDED_TYPES: &[BodyTypes] = &[
     types::<message::AttachParams, message::Attached>("app.attach"),
     types::<message::SendParams, message::Sent>("frames.send"),
+    types::<message::FlushParams, message::Flushed>("frames.flush"),
     types::<message::MembersParams, message::MemberEvent>("membership.watch"),
     types::<message::ReportParams, message::Reported>("app.report"),
     types::<message::ResolveParams, message::Resolved>("route.resolve"),

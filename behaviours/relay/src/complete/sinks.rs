@@ -215,6 +215,7 @@ impl Complete {
             let lost = seq.saturating_sub(next.max(incarnation_start(seq)));
             self.stats.lost += lost;
             self.stats.offered += lost;
+            self.record_left_behind();
             self.cursors[index].has_gap = true;
             let overlay = self.name.id.overlay;
             ctx.out.emit(Event::Lost { overlay, seq });

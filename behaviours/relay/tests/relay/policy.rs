@@ -193,3 +193,18 @@ fn sink_that_attached_under_another_source_receives_the_returning_one() {
     net.run_for(ms(1_000));
     assert_eq!(net.numbers_of(3, id(0)), [0, 1, 2, 3]);
 }
+
+#[test]
+fn skipping_source_learns_that_it_has_overtaken_a_sink() {
+    let mut net = net(policy(Behind::Skip, 0), LOSSLESS);
+    net.nodes[3].stuck.push(att(3));
+    for batch in 0..20 {
+        net.feed(batch * 50..(batch + 1) * 50, 32_000);
+        net.run_for(ms(30));
+    }
+    net.unstick(3);
+    net.run_for(ms(1_000));
+
+    assert!(net.numbers(3).len() < 1_000);
+    assert!(net.stats(0, 0).left_behind > BOOT);
+}

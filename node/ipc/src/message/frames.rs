@@ -154,7 +154,7 @@ pub struct FramesRecv {
 }
 
 /// `frames.flush`, feature `flush`: answered when every joined sink has acknowledged all frames
-/// sent so far (complete class).
+/// sent so far (complete class), or was left behind. [`FlushParams`] tells which.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FramesFlush {
     /// From `app.attach`.

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Vectors with fields that only [`ADDED_TYPES`] can hold, although their method is older.
-const WITH_ADDED_FIELDS: usize = 13;
+const WITH_ADDED_FIELDS: usize = 14;
 
 /// The valid frames by the name of their file, without `.json`.
 fn vectors() -> BTreeMap<String, Vec<Vector>> {
