@@ -226,12 +226,13 @@ fn run_kind<K: Present>(args: &RunArgs, text: &str) -> anyhow::Result<RunReport>
             file.expect.insert(key, sampled.aim);
         }
     }
-    samples::load(args, &mut file)?;
+
     if let Some(seeds) = args.seeds.clone() {
         file.seeds = seeds.collect();
     } else if let Some(seed) = args.seed {
         file.seeds = vec![seed];
     }
+    samples::load(args, &mut file)?;
     RunReport::new(args, &file, &sweep::run(args, &file)?)
 }
 

@@ -162,11 +162,14 @@ impl<K: ScenarioKind> ScenarioFile<K> {
             self.seeds.clone_from(seeds);
         }
         for name in &self.ci.without {
-            let (before, table) = (self.expect.len(), format!("{name}."));
-            self.expect
-                .retain(|key, _| key != name && !key.starts_with(&table));
+            let before = self.expect.len() + self.sampled.len();
+            let stays = |key: &String| key != name && !key.starts_with(&format!("{name}."));
+            self.expect.retain(|key, _| stays(key));
+            self.sampled.retain(|key, _| stays(key));
+
+            let after = self.expect.len() + self.sampled.len();
             let problem = format!("names {name}, which is not expected");
-            ensure(self.expect.len() < before, "ci.without", &problem)?;
+            ensure(after < before, "ci.without", &problem)?;
             changes.push(format!("{name} not checked"));
         }
         self.check()?;
@@ -215,16 +218,11 @@ impl<K: ScenarioKind> ScenarioFile<K> {
             }
         }
         for (key, bound) in self.bounds() {
-            let is_replaced = known.contains_key(key) || self.sampled.contains_key(key);
-            if !is_replaced && !self.spans_runs(&bound) {
+            if !known.contains_key(key) && !self.spans_runs(&bound) {
                 judgement.check(&bound, &figure(&bound.figure));
             }
         }
-        for (key, sampled) in &self.sampled {
-            for floor in self.settings.bounds(key, sampled.floor) {
-                judgement.check(&floor, &figure(&floor.figure));
-            }
-        }
+
         for (key, miss) in known {
             for aim in self.settings.bounds(key, miss.aim) {
                 judgement.check_known(key, miss, &aim, &figure(&aim.figure));
@@ -282,9 +280,13 @@ impl<K: ScenarioKind> ScenarioFile<K> {
         })
     }
 
-    /// Returns the bounds of `[expect]` with their keys.
+    /// Returns the bounds of `[expect]` and the floors of `[sampled]`, with their keys.
     pub fn bounds(&self) -> impl Iterator<Item = (&str, Bound)> {
-        self.expect.iter().flat_map(|(key, &limit)| {
+        let floors = self.sampled.iter().map(|(key, entry)| (key, &entry.floor));
+        let mut limits: BTreeMap<_, _> = self.expect.iter().collect();
+        limits.extend(floors);
+
+        limits.into_iter().flat_map(|(key, &limit)| {
             let bounds = self.settings.bounds(key, limit).into_iter();
             bounds.map(move |bound| (key.as_str(), bound))
         })

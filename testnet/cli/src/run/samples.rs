@@ -7,20 +7,27 @@ use opus_sim::{ScenarioFile, ScenarioKind};
 
 use super::{RunArgs, read, report::Runs};
 
-/// Reads the stored sample into `file`, unless this run replaces it.
-pub(super) fn load<K>(args: &RunArgs, file: &mut ScenarioFile<K>) -> anyhow::Result<()> {
+/// Reads the stored sample into `file`. Runs that will replace it are compared with it too.
+pub(super) fn load<K: ScenarioKind>(
+    args: &RunArgs,
+    file: &mut ScenarioFile<K>,
+) -> anyhow::Result<()> {
+    let path = path(args);
+    if !file.sampled.is_empty() && path.exists() {
+        file.stored = toml::from_str(&read(&path)?)
+            .with_context(|| format!("invalid sample in {}", path.display()))?;
+    }
+
     if args.record {
         ensure!(
             !file.sampled.is_empty(),
             "--record needs an entry in [sampled], and no flag that changes the settings"
         );
-        return Ok(());
-    }
-
-    let path = path(args);
-    if !file.sampled.is_empty() && path.exists() {
-        file.stored = toml::from_str(&read(&path)?)
-            .with_context(|| format!("invalid sample in {}", path.display()))?;
+        let stored = file.stored.seeds.len();
+        ensure!(
+            file.seeds.len() * file.settings.sizes().len() >= stored,
+            "--record would replace {stored} runs with fewer; add --seeds"
+        );
     }
     Ok(())
 }
@@ -39,7 +46,7 @@ pub(super) fn describe<K: ScenarioKind>(file: &ScenarioFile<K>, runs: &Runs<K>) 
         let sampled = &file.sampled[key];
         let comparison = match summary.p_worse {
             Some(chance) => format!("p = {chance:.4} against the stored sample"),
-            None => "compared with no sample; --record stores one".to_owned(),
+            None => "compared with no sample".to_owned(),
         };
 
         lines.push(format!(

@@ -209,6 +209,8 @@ fn recorded_sample_passes_other_seeds_and_fails_worse_runs() {
     exits_with(0, folder, &worse, "--seed 8");
     exits_with(1, folder, &worse, "--seeds 8..16");
     exits_with(2, folder, &text, "--nodes 9 --record");
+    exits_with(2, folder, &text, "--seeds 0..7 --record");
+    exits_with(1, folder, &worse, "--seeds 0..8 --record");
 
     fs::write(folder.join("samples/small.toml"), "damaged").unwrap();
     assert!(exits_with(2, folder, &text, "").contains("invalid sample in samples/small.toml"));

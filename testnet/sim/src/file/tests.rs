@@ -152,3 +152,10 @@ fn rejects_unknown_samples_and_useless_floors() {
         assert!(error.contains(message), "{error}");
     }
 }
+
+#[test]
+fn ci_can_omit_a_sampled_figure() {
+    let mut file = file(&format!("{SAMPLED}\nci.without = ['drops_max']")).unwrap();
+    file.shrink().unwrap();
+    assert_eq!(run(&file, 1, Some(10)).judgement, Judgement::default());
+}

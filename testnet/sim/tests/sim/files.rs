@@ -3,8 +3,8 @@
 use std::{fmt::Debug, fs, path::PathBuf};
 
 use opus_sim::{
-    Bound, ConsistencyScenario, DicastScenario, RelayScenario, RunOptions, Scenario, ScenarioFile,
-    ScenarioKind, kind_of, live, market, whole,
+    Bound, ConsistencyScenario, DicastScenario, RelayScenario, RunOptions, Sample, Scenario,
+    ScenarioFile, ScenarioKind, kind_of, live, market, whole,
 };
 
 /// Keys whose failures are reported under a name that is not part of the key.
@@ -90,15 +90,16 @@ fn every_bound_fails_just_beyond_its_limit() {
 
 /// Checks each bound on a single run, with a seed that has no known miss. Returns their number.
 fn check_bounds<K: ScenarioKind>(name: &str) -> usize {
-    small::<K>(name);
     let file = full::<K>(name);
+    check_sample(&file, "toml");
+    check_sample(&small::<K>(name), "ci.toml");
+
     let bounds: Vec<_> = file.bounds().filter(|it| !file.spans_runs(&it.1)).collect();
     for (key, bound) in &bounds {
         let context = format!("{name}: {key}: {bound:?}");
-        assert!(
-            is_read_as_written(key, file.expect[*key], bound),
-            "{context}"
-        );
+        let floor = file.sampled.get(*key).map(|entry| entry.floor);
+        let written = floor.unwrap_or_else(|| file.expect[*key]);
+        assert!(is_read_as_written(key, written, bound), "{context}");
         let failures = |value: f64| {
             let figure = |name: &str| vec![if name == bound.figure { value } else { 0.0 }];
             let failed = file.judge_figures(u64::MAX, figure).failed;
@@ -115,6 +116,28 @@ fn check_bounds<K: ScenarioKind>(name: &str) -> usize {
         }
     }
     bounds.len()
+}
+
+/// Without a stored sample, only the floor would be checked.
+fn check_sample<K: ScenarioKind>(file: &ScenarioFile<K>, extension: &str) {
+    for (key, floor) in file
+        .bounds()
+        .filter(|(key, _)| file.sampled.contains_key(*key))
+    {
+        let path = folder().join(format!("samples/{}.{extension}", file.name));
+        let text = fs::read_to_string(&path).expect("the sample is stored");
+        let sample: Sample = toml::from_str(&text).expect("the sample is valid");
+
+        let values = &sample.figures[key];
+        assert!(values.len() >= 40, "{}: {key}", file.name);
+        assert!(
+            values
+                .iter()
+                .all(|value| (floor.min..=floor.max).contains(value)),
+            "{}: {key}",
+            file.name
+        );
+    }
 }
 
 /// Whether a bound has the limit, the direction and the name that its key states.
