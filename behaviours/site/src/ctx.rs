@@ -18,11 +18,9 @@ use crate::{
     config::{self, Config},
     policy::{Carry, Lending, LineRate, Restraint},
     timer::Timer,
-    wire::Message,
+    wire::{EPOCH_SHIFT, Message},
 };
 
-/// Bits of a root epoch below the boot count.
-pub(crate) const EPOCH_SHIFT: u32 = 16;
 /// Bits of a sequence number below the boot count (`docs/ipc.md`, "Delivery").
 const SEQUENCE_SHIFT: u32 = 40;
 
@@ -271,6 +269,11 @@ impl Ctx {
     pub(crate) fn next_generation(&mut self) -> u64 {
         self.counters.issued += 1;
         (self.counters.boots << 32) | self.counters.issued
+    }
+
+    /// Returns this node's count of starts, unless `epoch` shows it.
+    pub(crate) fn boots_beside(&self, epoch: u64) -> Option<u64> {
+        Some(self.counters.boots).filter(|&boots| boots != epoch >> EPOCH_SHIFT)
     }
 
     /// Returns a new root epoch. Epochs increase across restarts.

@@ -42,6 +42,8 @@ pub(crate) const PEERS_MAX: usize = 48;
 const SERVED_MAX: u64 = 1 << 30;
 /// Maximum of `missed`, which counts per ten thousand frames.
 const MISSED_MAX: u16 = 10_000;
+/// Bits of a root epoch below the boot count.
+pub(crate) const EPOCH_SHIFT: u32 = 16;
 /// Maximum epoch. The limit leaves room for a successor's epoch.
 pub(crate) const EPOCH_MAX: u64 = 1 << 62;
 
@@ -336,6 +338,9 @@ pub struct RootAnnouncement {
     pub root: Contact,
     /// The root's `boots << 16 | counter`, or one more than the epoch that it overrides.
     pub epoch: u64,
+    /// The root's `boots`, if the epoch does not show them. Released nodes drop it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub boots: Option<u64>,
     /// Whether the root has withdrawn, after its source left and the drain time passed.
     pub gone: bool,
     /// Increases when only the root's address changes.
@@ -361,6 +366,11 @@ pub enum JoinRefusal {
 }
 
 impl RootAnnouncement {
+    /// The root's count of starts, or a higher number if a released node has passed this on.
+    pub(crate) fn boots(&self) -> u64 {
+        self.boots.unwrap_or(self.epoch >> EPOCH_SHIFT)
+    }
+
     /// The first announcement of `root` in `epoch`, without a proof.
     pub(crate) const fn new(overlay: OverlayId, root: Contact, epoch: u64) -> Self {
         Self {
@@ -369,6 +379,7 @@ impl RootAnnouncement {
             epoch,
             gone: false,
             revision: 0,
+            boots: None,
             proof: None,
         }
     }

@@ -22,7 +22,7 @@ use crate::{
     apps::sync,
     command::{Ending, Event, Refusal},
     config,
-    ctx::{Ctx, EPOCH_SHIFT},
+    ctx::Ctx,
     membership::{Phase, Stage, census},
     root::{Handover, Roster},
     timer::Timer,
@@ -38,7 +38,6 @@ impl Site {
         announcement: &RootAnnouncement,
     ) {
         let (ctx, overlay, root) = (&mut self.ctx, announcement.overlay, &announcement.root);
-        let known_epoch = ctx.directory.root(overlay).map_or(0, |known| known.epoch);
         if !ctx.access.verify_root(&ctx.directory, announcement)
             || !sync::spread_root(ctx, Some(from), announcement)
         {
@@ -59,10 +58,7 @@ impl Site {
         }
 
         let (is_rooted, takeover) = (membership.is_rooted(), &mut membership.takeover);
-        if announcement.epoch >> EPOCH_SHIFT > known_epoch >> EPOCH_SHIFT {
-            // It has restarted, so it was dead and not out of reach. It may well die again.
-            takeover.forget_override(root.id);
-        }
+        takeover.on_announcement(announcement);
 
         if !is_rooted {
             if let Some(claim) = takeover.claim()
@@ -466,7 +462,9 @@ impl Site {
             self.concessions.record(now, overlay, rival);
             true
         } else {
-            membership.takeover.record_override(now, rival);
+            membership
+                .takeover
+                .record_override(&self.ctx, now, overlay, rival);
             false
         };
         self.settle_claim(now, overlay, held);
@@ -507,7 +505,9 @@ impl Site {
                 self.refuse_attachment(now, att, reason);
             }
             (false, false, _) => {
-                membership.takeover.record_override(now, claim.against);
+                membership
+                    .takeover
+                    .record_override(ctx, now, overlay, claim.against);
                 self.become_root(now, overlay);
             }
         }

@@ -159,7 +159,7 @@ fn on_root_silent(site: &mut Site, now: Time, overlay: OverlayId, root: NodeId) 
         ctx.emit(Event::Members { overlay });
         return;
     }
-    membership.takeover.record_override(now, root);
+    membership.takeover.record_override(ctx, now, overlay, root);
     if membership.has_source() {
         site.become_root(now, overlay);
     } else {

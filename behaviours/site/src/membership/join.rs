@@ -403,6 +403,7 @@ impl Membership {
             epoch,
             gone,
             revision: 0,
+            boots: ctx.boots_beside(epoch),
             proof: None,
         };
         ctx.access.sign_root(&ctx.directory, &mut announcement);

@@ -10,12 +10,11 @@ use crate::{
     config,
     ctx::{Ctx, Interest},
     timer::Timer,
-    wire::{FormerSource, Message},
+    wire::{FormerSource, Message, RootAnnouncement},
 };
 
-/// Longest time for which this node does not override the same root again, unless the tree reports
-/// it as lost. Otherwise two senders that cannot reach each other would keep alternating as the
-/// root. The time doubles from [`CONTEST_TIME`], because that root may die just after its return.
+/// Time for which this node does not override the same root again, unless the tree reports it as
+/// lost. Otherwise two senders that cannot reach each other would alternate as the root forever.
 const OVERRIDE_BACKOFF: Duration = Duration::from_secs(600);
 /// Time after an override in which the same root's return proves that it is alive. It covers one
 /// unanswered claim of each node, three times over.
@@ -34,8 +33,8 @@ pub(crate) struct Takeover {
     claim: Option<RootClaim>,
     /// The root that this node last overrode, and when.
     overridden: Option<(NodeId, Time)>,
-    /// Time for which that root is not overridden again.
-    override_backoff: Duration,
+    /// That root's count of starts at the time.
+    overridden_boots: u64,
     /// End of the [`NEW_ROOT_GRACE`] of the known root.
     grace_until: Time,
     /// When the children were last notified that the root is lost.
@@ -122,14 +121,25 @@ impl Takeover {
         now < self.grace_until
     }
 
-    pub(crate) fn record_override(&mut self, now: Time, root: NodeId) {
-        let is_repeated = self.overridden.is_some_and(|(earlier, _)| earlier == root);
-        self.override_backoff = if is_repeated {
-            (self.override_backoff * 2).min(OVERRIDE_BACKOFF)
-        } else {
-            CONTEST_TIME
-        };
+    pub(crate) fn record_override(
+        &mut self,
+        ctx: &Ctx,
+        now: Time,
+        overlay: OverlayId,
+        root: NodeId,
+    ) {
         self.overridden = Some((root, now));
+        self.overridden_boots = ctx
+            .directory
+            .root(overlay)
+            .map_or(0, RootAnnouncement::boots);
+    }
+
+    /// An overridden root that has restarted was dead, and not out of reach. It may well die again.
+    pub(crate) fn on_announcement(&mut self, announcement: &RootAnnouncement) {
+        if announcement.boots() > self.overridden_boots {
+            self.forget_override(announcement.root.id);
+        }
     }
 
     /// Allows overriding `root` again, because it has answered this node or has restarted.
@@ -160,7 +170,7 @@ impl Takeover {
     /// Returns whether this node recently overrode `root`. If that node is the root again, it is
     /// alive and only this node cannot reach it.
     pub(crate) fn has_overridden(&self, now: Time, root: NodeId) -> bool {
-        is_recent(self.overridden, now, root, self.override_backoff)
+        is_recent(self.overridden, now, root, OVERRIDE_BACKOFF)
     }
 
     /// Returns whether this node overrode `root` within [`CONTEST_TIME`].

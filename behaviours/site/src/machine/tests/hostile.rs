@@ -39,6 +39,7 @@ fn wild_contact(rng: &mut Rng) -> Contact {
 
 fn wild_note(rng: &mut Rng, overlay: OverlayId) -> RootAnnouncement {
     RootAnnouncement {
+        boots: Some(wild_number(rng)),
         overlay,
         root: wild_contact(rng),
         epoch: wild_number(rng),
@@ -435,6 +436,7 @@ fn largest_valid_messages_fit_limits() {
         epoch: EPOCH_MAX,
         gone: false,
         revision: u32::MAX,
+        boots: Some(u64::MAX),
         proof: None,
     };
     let largest = [

@@ -400,41 +400,42 @@ fn roots_that_cannot_dial_each_other_stop_outbidding() {
     net.run_for(Duration::from_secs(10));
     let changes = epoch(&net) - first;
     assert!(changes <= 6, "the root changed {changes} times");
-
-    net.run_for(Duration::from_secs(3_600));
-    let settled = epoch(&net);
-    net.run_for(Duration::from_secs(600));
-    assert!(epoch(&net) - settled <= 6, "the backoff has not grown");
 }
 
 #[test]
 fn root_that_crashes_at_each_start_is_replaced_each_time() {
-    crash_after_each_announcement(1 << crate::ctx::EPOCH_SHIFT, &[20, 20, 20, 20]);
-}
+    // Against a higher count, the epochs of the restarted root do not show its own.
+    for survivor_boots in [1, 500] {
+        let boots = [1, survivor_boots, 1];
+        let mut net = Net::new(
+            (0..3)
+                .zip(boots)
+                .map(|(at, boots)| (node(at), site(at, boots))),
+        );
+        net.connect_all();
+        deploy(&mut net, 2, &timed_spec(AppKind::MultiSender, 1, 300));
+        net.run_for(Duration::from_secs(1));
+        let overlay = net.machine(node(2)).overlay_of(&app()).unwrap();
+        attach(&mut net, 1, 1, Role::Source);
+        net.lose_if(|_, from, to, _| ![from, to].contains(&node(2)));
+        net.crash(node(0));
+        net.run_for(Duration::from_secs(1));
 
-#[test]
-fn root_that_crashes_after_outbidding_is_replaced() {
-    crash_after_each_announcement(1, &[20, 60]);
-}
+        for start in 2..6 {
+            net.insert(node(0), site(0, start));
+            net.connect(node(0), node(2));
+            net.run_for(Duration::from_secs(1));
+            attach(&mut net, 0, 1, Role::Source);
+            let has_taken_over = (0..60).any(|_| {
+                net.run_for(Duration::from_secs(1));
+                state(&net, 0, overlay) == AppState::Rooted
+            });
+            assert!(has_taken_over, "start {start}: {:?}", refusals(&net, 0));
 
-/// Node 1 must be the root after each wait. The dead node 0 then exceeds its epoch by `step`.
-fn crash_after_each_announcement(step: u64, waits_s: &[u64]) {
-    let (mut net, overlay) = timed(3, AppKind::MultiSender);
-    net.run_for(Duration::from_secs(1));
-    let directory = &net.machine(node(2)).ctx.directory;
-    let mut announcement = directory.root(overlay).unwrap().clone();
-    assert_eq!(announcement.root.id, node(0));
-    net.crash(node(0));
-    attach(&mut net, 1, 1, Role::Source);
-
-    for (start, &wait_s) in waits_s.iter().enumerate() {
-        net.run_for(Duration::from_secs(wait_s));
-        assert_eq!(state(&net, 1, overlay), AppState::Rooted, "start {start}");
-
-        // Only its announcement outlives the next start.
-        let directory = &net.machine(node(1)).ctx.directory;
-        announcement.epoch = directory.root(overlay).unwrap().epoch + step;
-        let root = Some(announcement.clone());
-        receive(&mut net, 1, 2, Message::Have { signed: None, root });
+            net.crash(node(0));
+            net.run_for(Duration::from_secs(20));
+            let root = net.machine(node(2)).app(&app()).unwrap().root.unwrap();
+            assert_eq!(root.id, node(1), "start {start} against {survivor_boots}");
+        }
     }
 }
