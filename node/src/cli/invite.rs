@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{
     daemon::StartedBy,
-    invite::{ADDRESSES_MAX, Access, Backup, CodeError, Invite, InviteLock, Proposal, addresses},
+    invite::{ADDRESSES_MAX, Access, Backup, CodeError, Invite, Proposal, addresses},
 };
 
 /// A node's socket answers shortly before its listeners are up; `invite` waits this often.
@@ -138,7 +138,7 @@ pub(super) fn join(global: &Global, args: &JoinArgs) -> Result<Exit, Failure> {
     // An error in the other settings must not leave a stored invitation behind.
     let (_, own) = Config::load(&without_invitations(sources.clone()))?;
     confirm(&mut invite, args.yes, sources.clone());
-    let lock = InviteLock::acquire(&dir).map_err(Failure::cannot("lock", &dir))?;
+    let lock = join::lock(&invite, &dir, &sources)?;
     let backup = Backup::of(&dir);
     let file = join::store(&invite, &dir, &sources)?;
     if invite.access == Access::Private && own.value(&keys::PSK_FILE).is_none() {

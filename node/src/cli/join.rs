@@ -8,12 +8,20 @@ use std::{
 use opus_config::{Sources, keys, owner, state::StateDir};
 
 use super::{exit::Failure, output::note};
-use crate::invite::{Invite, JOINED_FILE};
+use crate::invite::{Invite, InviteLock, JOINED_FILE};
 
 /// The data directory and the socket of a node.
 struct NodePaths {
     data_dir: PathBuf,
     socket: PathBuf,
+}
+
+/// Locks `dir` for [`store`]. A command that is refused does not create it.
+pub(super) fn lock(invite: &Invite, dir: &Path, sources: &Sources) -> Result<InviteLock, Failure> {
+    if !dir.exists() {
+        NodePaths::of(sources, Some(invite)).require_unused(sources)?;
+    }
+    InviteLock::acquire(dir).map_err(Failure::cannot("lock", dir))
 }
 
 /// Stores `invite` in `dir` for the node of `sources`, and reports each change. Returns the file.
@@ -22,16 +30,7 @@ struct NodePaths {
 pub(super) fn store(invite: &Invite, dir: &Path, sources: &Sources) -> Result<PathBuf, Failure> {
     let old = NodePaths::of(sources, None);
     let new = NodePaths::of(sources, Some(invite));
-    // A piped configuration may set other paths, but it can be read only once.
-    if !sources.has_pipe() && new.is_in_use() {
-        let message = format!(
-            "cannot join: a node already runs in {} or at {}; nothing has changed",
-            new.data_dir.display(),
-            new.socket.display()
-        );
-        let help = "stop that node (Ctrl-C or opus-node drain), then repeat this command";
-        return Err(Failure::failed(message).help(help));
-    }
+    new.require_unused(sources)?;
     keep_limits(&old.data_dir, &new.data_dir)?;
     let stored = invite.store(dir)?;
     note(&format!(
@@ -97,6 +96,20 @@ impl NodePaths {
             data_dir: merged.get(&keys::DATA_DIR).unwrap_or_default(),
             socket: merged.get(&keys::SOCKET).unwrap_or_default(),
         }
+    }
+
+    fn require_unused(&self, sources: &Sources) -> Result<(), Failure> {
+        // A piped configuration may set other paths, but it can be read only once.
+        if !sources.has_pipe() && self.is_in_use() {
+            let message = format!(
+                "cannot join: a node already runs in {} or at {}; nothing has changed",
+                self.data_dir.display(),
+                self.socket.display()
+            );
+            let help = "stop that node (Ctrl-C or opus-node drain), then repeat this command";
+            return Err(Failure::failed(message).help(help));
+        }
+        Ok(())
     }
 
     /// Whether a node holds the lock of the data directory or of the socket.
