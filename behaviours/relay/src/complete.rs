@@ -569,6 +569,7 @@ impl Complete {
                 next: self.ring.position().unwrap_or(0),
                 acked: self.acked().unwrap_or(0),
                 stable: self.stable,
+                ..self.stats.progress
             },
             ..self.stats.clone()
         }

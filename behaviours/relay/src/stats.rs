@@ -34,9 +34,6 @@ pub struct FlowStats {
     pub dropped: u64,
     /// Frames with an invalid tag, which are never delivered.
     pub forged: u64,
-    /// Complete class: the last frame that counted as acknowledged without a receiver at or below
-    /// this node, because that one was left behind. 0 if there is none.
-    pub left_behind: u64,
     /// Current position and buffer use.
     pub progress: FlowProgress,
     /// Time from the source's `send` to local delivery, summed from residence times and link
@@ -55,6 +52,9 @@ pub struct FlowProgress {
     pub acked: u64,
     /// Complete class: highest sequence number acknowledged by all sinks of the overlay.
     pub stable: u64,
+    /// Complete class: the last frame that counted as acknowledged without a receiver at or below
+    /// this node, because that one was left behind. 0 if there is none.
+    pub left_behind: u64,
 }
 
 /// A histogram of durations in 64 buckets, each about 1.4 times as wide as the previous one.

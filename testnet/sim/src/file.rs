@@ -29,7 +29,7 @@ use crate::{
     ci::CiOverrides,
     expect::{Bound, Expect, Judgement, KnownMiss, field, flatten},
     kind::{RunOptions, ScenarioError, ScenarioKind, ensure},
-    sample::{SIGNIFICANCE, Sample, SampleSummary, SampledAim},
+    sample::{SIGNIFICANCE, SampleSummary, SampledAim, SeedSample},
 };
 
 /// The kind of a file that names none.
@@ -58,7 +58,7 @@ pub struct ScenarioFile<K> {
     /// Aims that some seeds miss, by the key of their bound.
     pub sampled: BTreeMap<String, SampledAim>,
     /// The stored sample at the current size. The caller reads it.
-    pub stored: Sample,
+    pub stored: SeedSample,
     /// Reduced settings for CI.
     pub ci: CiOverrides,
     /// Whether `ci` has been applied.
@@ -135,7 +135,7 @@ impl<K: ScenarioKind> ScenarioFile<K> {
             expect: Expect::new(),
             known: header.known,
             sampled: header.sampled,
-            stored: Sample::default(),
+            stored: SeedSample::default(),
             ci: header.ci,
             reduced: false,
         };
@@ -250,7 +250,7 @@ impl<K: ScenarioKind> ScenarioFile<K> {
     }
 
     /// Returns the figures of `[sampled]` in `runs`.
-    pub fn sample(&self, runs: &[ScenarioRun<K::Outcome>]) -> Sample {
+    pub fn sample(&self, runs: &[ScenarioRun<K::Outcome>]) -> SeedSample {
         let mut figures = BTreeMap::new();
         for (key, aim) in self.sampled_aims() {
             let values = runs.iter().map(|run| {
@@ -261,7 +261,7 @@ impl<K: ScenarioKind> ScenarioFile<K> {
         }
 
         let seeds = runs.iter().map(|run| run.seed).collect();
-        Sample { seeds, figures }
+        SeedSample { seeds, figures }
     }
 
     /// Compares `runs` with each entry of `[sampled]`.

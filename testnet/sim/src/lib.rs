@@ -81,7 +81,7 @@ pub use crate::{
         Copies, CopyCounts, CutRow, Drift, DriftRow, Failover, Figure5, Figure5Row, FlowRow, Flows,
         Many, RelayOutcome, RelayScenario, RelayTrial, SharedRisk, SharedRow, SinkRow, TargetRow,
     },
-    sample::{Sample, SampleSummary, SampledAim},
+    sample::{SampleSummary, SampledAim, SeedSample},
     scenario::Scenario,
     threads::Threads,
 };

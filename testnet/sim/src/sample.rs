@@ -31,7 +31,7 @@ pub struct SampledAim {
 /// The figures of several runs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Sample {
+pub struct SeedSample {
     /// The seed of each run.
     pub seeds: Vec<u64>,
     /// The value of each run, by the key in `[sampled]`.

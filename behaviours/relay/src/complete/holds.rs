@@ -164,7 +164,7 @@ impl Complete {
     /// Records that a receiver may lack any of the frames so far.
     pub(crate) fn record_left_behind(&mut self) {
         let last = self.ring.position().unwrap_or(0).saturating_sub(1);
-        self.stats.left_behind = self.stats.left_behind.max(last);
+        self.stats.progress.left_behind = self.stats.progress.left_behind.max(last);
     }
 
     /// Whether [`Complete::acked`] currently omits a receiver.

@@ -58,7 +58,7 @@ impl Complete {
             let last = digest
                 .ack
                 .min(self.ring.position().unwrap_or(0).saturating_sub(1));
-            self.stats.left_behind = self.stats.left_behind.max(last);
+            self.stats.progress.left_behind = self.stats.progress.left_behind.max(last);
         }
         let link = &mut self.links[index];
         link.on_digest(ctx, &self.ring, digest, hop_received);
@@ -230,7 +230,7 @@ impl Complete {
             self.record_left_behind();
         }
         // Once those frames are stable, the flag has reached the source.
-        let is_partial = self.stats.left_behind > self.stable;
+        let is_partial = self.stats.progress.left_behind > self.stable;
         let control = ControlHeader {
             kind: FrameKind::Digest,
             flags: FLAG_COMPLETE | if is_partial { FLAG_LEFT_BEHIND } else { 0 },

@@ -32,7 +32,7 @@ fn failed_receiver_delays_the_others_by_at_most_the_patience() {
         for victim in 1..4 {
             let mut net = net(policy(Behind::Wait, 8_192), LOSSLESS);
             net.feed(0..100, 8);
-            assert_eq!(net.stats(0, 0).left_behind, 0);
+            assert_eq!(net.stats(0, 0).progress.left_behind, 0);
             fail(&mut net, victim);
             // These fill the window at once, so that the whole wait shows.
             let began = net.now;
@@ -41,7 +41,10 @@ fn failed_receiver_delays_the_others_by_at_most_the_patience() {
             }
             net.feed(2_148..2_149, 8);
             let wait = net.now - began;
-            assert!(net.stats(0, 0).left_behind > BOOT, "{kind} {victim}");
+            assert!(
+                net.stats(0, 0).progress.left_behind > BOOT,
+                "{kind} {victim}"
+            );
             assert!(wait > PATIENCE / 2, "{kind} {victim}: {wait:?}");
             assert!(wait <= PATIENCE + ms(100), "{kind} {victim}: {wait:?}");
             assert!(net.feed(2_149..7_000, 8) < ms(200), "{kind} {victim}");
@@ -120,7 +123,7 @@ fn implied_policy_waits_30_s_for_a_stalled_sink_and_detaches_it() {
     assert!(net.feed(0..3_000, 8) > ms(28_000));
     let (overlay, att) = (OVERLAY, att(3));
     assert!(net.has_event(3, &Event::SlowSink { overlay, att }));
-    assert!(net.stats(0, 0).left_behind > BOOT);
+    assert!(net.stats(0, 0).progress.left_behind > BOOT);
     net.kill(2);
     assert!(net.feed(3_000..6_000, 8) < PATIENCE);
 }
@@ -206,5 +209,5 @@ fn skipping_source_learns_that_it_has_overtaken_a_sink() {
     net.run_for(ms(1_000));
 
     assert!(net.numbers(3).len() < 1_000);
-    assert!(net.stats(0, 0).left_behind > BOOT);
+    assert!(net.stats(0, 0).progress.left_behind > BOOT);
 }

@@ -3,8 +3,8 @@
 use std::{fmt::Debug, fs, path::PathBuf};
 
 use opus_sim::{
-    Bound, ConsistencyScenario, DicastScenario, RelayScenario, RunOptions, Sample, Scenario,
-    ScenarioFile, ScenarioKind, kind_of, live, market, whole,
+    Bound, ConsistencyScenario, DicastScenario, RelayScenario, RunOptions, Scenario, ScenarioFile,
+    ScenarioKind, SeedSample, kind_of, live, market, whole,
 };
 
 /// Keys whose failures are reported under a name that is not part of the key.
@@ -126,7 +126,7 @@ fn check_sample<K: ScenarioKind>(file: &ScenarioFile<K>, extension: &str) {
     {
         let path = folder().join(format!("samples/{}.{extension}", file.name));
         let text = fs::read_to_string(&path).expect("the sample is stored");
-        let sample: Sample = toml::from_str(&text).expect("the sample is valid");
+        let sample: SeedSample = toml::from_str(&text).expect("the sample is valid");
 
         let values = &sample.figures[key];
         assert!(values.len() >= 40, "{}: {key}", file.name);

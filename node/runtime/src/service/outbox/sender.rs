@@ -126,7 +126,9 @@ impl ProgramSender {
 
             let stats = sender.data.inspect(|forward| forward.stats(flow));
             let mut flushed = Flushed::default();
-            flushed.left_behind = stats.map(|stats| stats.left_behind).filter(|&seq| seq > 0);
+            flushed.left_behind = stats
+                .map(|stats| stats.progress.left_behind)
+                .filter(|&seq| seq > 0);
             Ok(flushed)
         }
     }
