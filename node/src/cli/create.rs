@@ -30,6 +30,11 @@ pub(super) struct CreateArgs {
 pub(super) fn create(global: &Global, args: &CreateArgs) -> Result<Exit, Failure> {
     let sources = run::prepare(global, &args.run)?;
     let dir = join::config_dir(&sources)?;
+    if args.key.path()?.starts_with(&dir) {
+        // The key's directory is private, whereas the lock would create it readable for all.
+        opus_keys::sys::create_dir(&dir, 0o700).map_err(Failure::cannot("create", &dir))?;
+    }
+
     let lock = InviteLock::acquire(&dir).map_err(Failure::cannot("lock", &dir))?;
     let (current, _) = Config::load(&sources.clone().without_pipe())?;
     let path = args.key.path()?;
