@@ -15,8 +15,9 @@ use hyper::{
     header::{HeaderValue, USER_AGENT},
 };
 use opus_ipc::{
-    client::Client,
-    message::{NodePeers, NodeStatus},
+    Code,
+    client::{CallError, Client},
+    message::{NodeConfig, NodePeers, NodeStatus},
 };
 use reqwest::Url;
 use tokio::{net::TcpListener, sync::watch, time::Instant};
@@ -59,7 +60,8 @@ const RATIONED: &str = "the source's upload is rationed; ask a relay\n";
 #[derive(Clone, Debug, clap::Args)]
 #[group(skip)]
 pub(crate) struct Args {
-    /// Address where relays fetch lost segments [default: a free port]
+    /// Address where relays fetch lost segments [default: a free port; only on loopback in a
+    /// closed or keyed network]
     #[arg(long, value_name = "IP:PORT")]
     listen: Option<SocketAddr>,
     /// URL of that address for relays, if a router or a proxy is in between
@@ -95,6 +97,8 @@ pub(crate) async fn bind(
     let url = url.map_err(|cause| Failure::usage(format!("--url is invalid: {cause}")))?;
     let ip = match args.listen {
         Some(listen) if !listen.ip().is_unspecified() => listen.ip(),
+        // The server cannot tell a relay from a stranger. Members reach it through tunnels.
+        None if is_network_restricted(client).await? => Ipv4Addr::LOCALHOST.into(),
         listen => own_address(client, listen.is_some_and(|it| it.is_ipv4())).await?,
     };
     let any = match ip {
@@ -163,7 +167,7 @@ impl OriginServer {
         match parts[..] {
             ["", name, "window"] if name == self.name => {
                 let list = snapshot.list(request.uri().query());
-                if !self.ration().list(now, list.len()) {
+                if !self.ration().list_for(now, ip, list.len()) {
                     return reply::unavailable(RATIONED);
                 }
                 reply::fresh("application/cbor", list)
@@ -183,7 +187,7 @@ impl OriginServer {
                     Some(demand) => self.ration().segment(now, demand),
                     None => self
                         .ration()
-                        .list(now, object.data.len())
+                        .list_for(now, ip, object.data.len())
                         .then_some(())
                         .ok_or(Referral(None)),
                 };
@@ -289,6 +293,16 @@ fn refer(Referral(relay): Referral) -> Response {
         response.headers_mut().insert(RELAY_HEADER, relay);
     }
     response
+}
+
+/// Whether the node's network is closed, or has a shared key.
+async fn is_network_restricted(client: &Client) -> Result<bool, Failure> {
+    match client.call(&NodeConfig {}).await {
+        Ok(config) => Ok(config.get("network_key").is_some() || config.get("psk_file").is_some()),
+        // The first release has neither this method nor tunnels.
+        Err(CallError::Fault(fault)) if fault.code == Code::Unsupported => Ok(false),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// The address of the node that most relays can reach.

@@ -1,6 +1,6 @@
 //! Everything that a relay answers over HTTP, and its part in the service `NAME-web`.
 
-mod admission;
+pub(crate) mod admission;
 pub(crate) mod listener;
 mod paths;
 mod reachability;

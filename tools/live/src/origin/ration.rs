@@ -3,12 +3,16 @@
 //! The source uploads at most twice the stream. The tree takes one copy and its headers, and the
 //! rest is credit for HTTP. A segment goes out once; other relays get it from the first one.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    net::IpAddr,
+    time::Duration,
+};
 
 use tokio::time::Instant;
 
 use super::brake::Brake;
-use crate::{segment::Digest, tunnel::is_route};
+use crate::{segment::Digest, serve::admission::block_of, tunnel::is_route};
 
 /// Permitted upload per byte of the stream. The rest to 2 is for the nodes' own messages.
 const COPIES: f64 = 1.95;
@@ -26,6 +30,9 @@ const SAVINGS_MAX_S: f64 = 300.0;
 /// Lists have a rate limit too, so that relays that poll cannot use up the credit for segments.
 const LIST_BYTES_PER_S: f64 = 16_000.0;
 const LIST_BURST_BYTES: f64 = 256_000.0;
+
+/// The part of that rate and burst that one address block may use.
+const LIST_SHARE_MAX: f64 = 0.75;
 
 /// Debt up to which lists go out, bytes. They are small, and a takeover depends on them.
 const LIST_DEBT_MAX: f64 = 64_000.0;
@@ -79,6 +86,8 @@ pub(super) struct Ration {
     recent: (f64, Instant),
     /// Bytes of lists that may go out, as of this time.
     lists: (f64, Instant),
+    /// When each address block has paid off its lists. The rate of lists bounds the entries.
+    lists_paid_at: BTreeMap<IpAddr, Instant>,
     grants: VecDeque<Handout>,
     brake: Brake,
     /// The relay that last failed to pass a segment on, and until when it yields.
@@ -98,6 +107,7 @@ impl Ration {
             credit: 0.0,
             recent: (0.0, now),
             lists: (LIST_BURST_BYTES, now),
+            lists_paid_at: BTreeMap::new(),
             grants: VecDeque::new(),
             brake: Brake::default(),
             slow: None,
@@ -192,8 +202,29 @@ impl Ration {
         Ok(())
     }
 
-    /// Decides whether a list or an initialization segment goes out, and charges it.
-    pub(super) fn list(&mut self, now: Instant, bytes: usize) -> bool {
+    /// Decides whether a list or an initialization segment goes to `ip`, and charges it.
+    pub(super) fn list_for(&mut self, now: Instant, ip: IpAddr, bytes: usize) -> bool {
+        // All tunnels come from there.
+        if ip.to_canonical().is_loopback() {
+            return self.list(now, bytes);
+        }
+
+        self.lists_paid_at.retain(|_, paid_at| *paid_at > now);
+        let block = block_of(ip);
+        let paid_at = self.lists_paid_at.get(&block).copied().unwrap_or(now);
+        let has_share = (paid_at - now).as_secs_f64() < LIST_BURST_BYTES / LIST_BYTES_PER_S;
+        if !has_share || !self.list(now, bytes) {
+            return false;
+        }
+
+        let cost = RESPONSE_BYTES + OVERHEAD * bytes as f64;
+        let time = Duration::from_secs_f64(cost / (LIST_SHARE_MAX * LIST_BYTES_PER_S));
+        self.lists_paid_at.insert(block, paid_at + time);
+        true
+    }
+
+    /// The part of [`Self::list_for`] that all callers share.
+    fn list(&mut self, now: Instant, bytes: usize) -> bool {
         let (left, at) = self.lists;
         let left = (left + LIST_BYTES_PER_S * (now - at).as_secs_f64()).min(LIST_BURST_BYTES);
         let is_granted = left > 0.0 && self.credit > -LIST_DEBT_MAX;
@@ -337,6 +368,20 @@ mod tests {
         assert!((0..150).all(|number| ration.segment(now, only(number)).is_ok()));
         assert!(ration.segment(now + HANDOVER_TIME, only(0)).is_err());
         assert!(ration.list(now, 1_000));
+    }
+
+    #[test]
+    fn greedy_address_leaves_lists_for_others() {
+        let mut now = Instant::now();
+        let mut ration = Ration::new(now);
+        let (greedy, other) = ([192, 0, 2, 1].into(), [198, 51, 100, 1].into());
+        for _ in 0..100 {
+            now += Duration::from_secs(2);
+            ration.record(now, 500_000, 500_000);
+
+            assert!((0..1_000).any(|_| !ration.list_for(now, greedy, 2_000)));
+            assert!(ration.list_for(now, other, 2_000));
+        }
     }
 
     #[test]

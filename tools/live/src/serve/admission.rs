@@ -118,7 +118,7 @@ impl Drop for Admitted {
 }
 
 /// The /24 or /48 of an address.
-fn block_of(ip: IpAddr) -> IpAddr {
+pub(crate) fn block_of(ip: IpAddr) -> IpAddr {
     match ip.to_canonical() {
         IpAddr::V4(ip) => Ipv4Addr::from_bits(ip.to_bits() & (u32::MAX << 8)).into(),
         IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & (u128::MAX << 80)).into(),

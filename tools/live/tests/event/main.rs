@@ -8,6 +8,7 @@
 
 mod bad_input;
 mod bench;
+mod boundaries;
 mod browser;
 mod commands;
 mod control;
