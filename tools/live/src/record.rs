@@ -13,7 +13,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use self::archive::Archive;
-use crate::window::Snapshot;
+use crate::{failure::Failure, window::Snapshot};
 
 mod archive;
 mod journal;
@@ -99,6 +99,16 @@ pub(crate) async fn run(
 }
 
 impl Status {
+    /// The result of a recording that has stopped. Errors: its last write has failed.
+    pub(crate) fn outcome(&self) -> Result<(), Failure> {
+        match &self.error {
+            Some(error) => Err(Failure::failed(format!(
+                "the recording is incomplete: {error}"
+            ))),
+            None => Ok(()),
+        }
+    }
+
     /// The fault of the recording, with its remedy.
     pub(crate) fn problem(&self) -> Option<String> {
         let absent = self.absent;

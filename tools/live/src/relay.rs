@@ -62,14 +62,16 @@ pub(crate) async fn run(
         rooms.push(room.instrument(span).map_err(move |it| (index, it)));
     }
     let all = async {
+        let mut outcome = Ok(());
         while let Some(result) = rooms.next().await {
             match result {
                 Ok(()) => {}
                 Err((_, failure)) if rooms.is_empty() => return Err(failure),
+                Err((_, failure)) if stop.is_cancelled() => outcome = Err(failure),
                 Err((index, failure)) => listening.close(index, &failure),
             }
         }
-        Ok(())
+        outcome
     };
     tokio::select! {
         result = all => result,
@@ -110,7 +112,7 @@ async fn room(
     let (attached, attachment) = watch::channel(None);
     let serve = web.run(
         snapshots.clone(),
-        args.keep.as_ref().map(|_| recording),
+        args.keep.as_ref().map(|_| recording.clone()),
         attachment,
     );
     let record = async {
@@ -129,7 +131,7 @@ async fn room(
     };
     tokio::pin!(record);
     let failure = tokio::select! {
-        () = &mut record => return Ok(()),
+        () = &mut record => return recording.borrow().outcome(),
         failure = serve => failure,
         failure = listen(&client, &event, &receiver, &attached) => failure,
     };

@@ -9,11 +9,12 @@
 
 use std::{
     collections::{BTreeMap, btree_map},
-    fs, io,
+    fs::{self, File, TryLockError},
+    io::{self, Write},
     path::{Path, PathBuf},
 };
 
-use super::journal::Journal;
+use super::journal::{Journal, has_content};
 use crate::{
     playlist,
     segment::is_track_name,
@@ -36,7 +37,8 @@ pub(super) struct WriteError {
 #[derive(Debug)]
 pub(super) struct Archive {
     dir: PathBuf,
-    is_open: bool,
+    /// The locked directory, once the recording is open.
+    lock: Option<File>,
     tracks: BTreeMap<String, Recorded>,
     /// The written `index.m3u8`.
     index: Option<String>,
@@ -53,7 +55,7 @@ impl Archive {
     pub(super) fn new(dir: PathBuf) -> Self {
         Self {
             dir,
-            is_open: false,
+            lock: None,
             tracks: BTreeMap::new(),
             index: None,
         }
@@ -85,10 +87,20 @@ impl Archive {
 
     /// Reads an earlier recording, and checks before the event that the directory is writable.
     fn open(&mut self) -> io::Result<()> {
-        if self.is_open {
+        if self.lock.is_some() {
             return Ok(());
         }
+
         fs::create_dir_all(&self.dir)?;
+        let lock = File::open(&self.dir)?;
+        // A file system without locks can still hold a recording.
+        if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
+            return Err(io::Error::new(
+                io::ErrorKind::ResourceBusy,
+                "another relay records there",
+            ));
+        }
+
         for name in fs::read_dir(&self.dir)? {
             let name = name?.file_name();
             if let Some(name) = name.to_str().filter(|name| is_track_name(name))
@@ -102,7 +114,7 @@ impl Archive {
         }
         write(&self.dir, TEMPORARY, b"\n")?;
         fs::remove_file(self.dir.join(TEMPORARY))?;
-        self.is_open = true;
+        self.lock = Some(lock);
         Ok(())
     }
 
@@ -131,7 +143,7 @@ impl Archive {
         fs::create_dir_all(dir.join(track))?;
         if let Some((init, data)) = info.init.zip(held.init.as_ref()) {
             let name = format!("{track}/{}", init.file_name());
-            if !dir.join(&name).is_file() {
+            if !has_content(&dir.join(&name)) {
                 write(dir, &name, data)?;
             }
         }
@@ -191,7 +203,11 @@ fn write_playlist(dir: &Path, track: &str, journal: &Journal, ends: bool) -> io:
 
 fn write(dir: &Path, name: &str, data: &[u8]) -> io::Result<()> {
     let temporary = dir.join(TEMPORARY);
-    let written = fs::write(&temporary, data).and_then(|()| fs::rename(&temporary, dir.join(name)));
+    let written = File::create(&temporary).and_then(|mut file| {
+        file.write_all(data)?;
+        file.sync_data()?;
+        fs::rename(&temporary, dir.join(name))
+    });
     written.inspect_err(|_| drop(fs::remove_file(&temporary)))
 }
 
@@ -199,6 +215,8 @@ fn remedy(error: &io::Error) -> &'static str {
     let kind = error.kind();
     if kind == io::ErrorKind::StorageFull || kind == io::ErrorKind::QuotaExceeded {
         "the disk is full; free some space, and the recording resumes"
+    } else if kind == io::ErrorKind::ResourceBusy {
+        "give each relay its own directory"
     } else if kind == io::ErrorKind::FileTooLarge {
         "no space is left under the limit on file sizes; raise `ulimit -f` and restart the relay"
     } else {

@@ -32,9 +32,15 @@ struct Line {
     entry: Entry,
 }
 
+/// Released versions do not sync their files, so a power cut may have left empty ones.
+pub(super) fn has_content(path: &Path) -> bool {
+    path.metadata()
+        .is_ok_and(|file| file.is_file() && file.len() > 0)
+}
+
 impl Journal {
     /// Reads the journal of `track` in the recording at `dir`, if there is one. Omits segments
-    /// whose files have been deleted.
+    /// whose files are missing or empty.
     pub(super) fn open(dir: &Path, track: &str) -> io::Result<Self> {
         let path = dir.join(track).join(FILE_NAME);
         let bytes = match file::read(&path, file::TABLE_BYTES_MAX) {
@@ -43,7 +49,7 @@ impl Journal {
         };
         let lines = bytes.split(|byte| *byte == b'\n');
         let lines = lines.filter_map(|line| serde_json::from_slice::<Line>(line).ok());
-        let present = lines.filter(|line| dir.join(&line.entry.uri).is_file());
+        let present = lines.filter(|line| has_content(&dir.join(&line.entry.uri)));
         let lines = present.map(|line| ((line.event, line.entry.number), line));
         Ok(Self {
             lines: lines.collect(),

@@ -55,6 +55,18 @@ fn crash_leaves_a_playable_copy_and_a_restart_continues() {
     assert!(!dir.join("hi.partial.m3u8").exists());
 }
 
+#[test]
+fn segment_that_a_power_cut_has_emptied_is_written_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let (dir, window) = (dir.path(), snapshot(&[0, 1], 0, false));
+    Archive::new(dir.into()).update(&window, false).unwrap();
+    let name = window.tracks[0].segments[1].info.file_name();
+    fs::write(dir.join("hi").join(name), "").unwrap();
+
+    Archive::new(dir.into()).update(&window, true).unwrap();
+    assert_eq!(recorded(dir, "hi.m3u8"), "0 1 end");
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn full_disk_is_named_and_the_recording_resumes() {

@@ -3,6 +3,7 @@
 use std::{fs, os::unix::fs::DirBuilderExt};
 
 use opus_harness::Release;
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::{
@@ -109,6 +110,29 @@ async fn status_until(machine: &Machine<'_>, what: &str, holds: impl Fn(&Value) 
 fn is_live(status: &Value, url: &str) -> bool {
     let mut relays = status["relays"].as_array().unwrap().iter();
     relays.any(|relay| relay["url"] == url && relay["state"] == "live")
+}
+
+#[test]
+fn second_relay_with_the_same_directory_records_nothing_and_fails() {
+    run(async {
+        let (network, encoder) = (Network::new(), Encoder::start().await);
+        let (studio, guest) = (
+            network.machine("studio").await,
+            network.machine("guest").await,
+        );
+        let source = studio.source(&encoder.url).await;
+        let mut first = studio.relay(&source.app, "--keep kept").await;
+        until("a recording", async || {
+            network.path("kept/hi.m3u8").exists()
+        })
+        .await;
+
+        let mut second = guest.relay(&source.app, "--keep kept").await;
+        second.process.logs("another relay records there").await;
+        second.process.signal(Signal::TERM);
+        assert_eq!(second.process.ended().await.code(), Some(1));
+        first.process.stop().await;
+    });
 }
 
 #[test]
