@@ -161,14 +161,22 @@ impl Ends {
         tokio::select! {
             done = up => done?,
             done = down => done?,
-            () = async { stop.await; sleep(STOP_TIMEOUT).await } => {}
+            () = async { stop.await; sleep(STOP_TIMEOUT).await } => {
+                warn("stopped before the last data was confirmed; receivers may lack it");
+            }
             never = serve => match never {},
             never = stats::report(session, client, (&self.app, self.spec), stream, socket) => {
                 match never {}
             }
         }
         drop(timeout(STOP_TIMEOUT, socket.close()).await);
-        Ok(())
+
+        match &self.receiver {
+            Some(receiver) if receiver.is_complete() && receiver.counts().missing > 0 => {
+                Err(Failure::failed(pump::describe_holes(receiver)))
+            }
+            _ => Ok(()),
+        }
     }
 }
 

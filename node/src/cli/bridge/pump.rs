@@ -91,27 +91,41 @@ impl Uplink {
     }
 }
 
+/// The number of missing frames, and the remedy.
+pub(super) fn describe_holes(receiver: &Receiver) -> String {
+    let remedy = if receiver.is_complete() {
+        "to cover longer pauses, raise the limits in the spec's [delivery]"
+    } else {
+        "an application with --reliability 1 drops no late data"
+    };
+    let missing = receiver.counts().missing;
+    format!("the stream has holes: {missing} frames are missing so far; {remedy}")
+}
+
 /// Passes frames to the socket, from one source after another. Returns only with an error.
 pub(super) async fn deliver(
     receiver: &mut Receiver,
     socket: &Socket,
     carried: &Carried,
 ) -> Result<(), CallError> {
-    let (mut missing, mut next_warning) = (0, Instant::now());
+    let (mut missing, mut warned_of, mut next_warning) = (0, 0, Instant::now());
     loop {
         let arrival = receiver.next().await?;
         let counts = receiver.counts();
+
         // Programs that use datagrams expect losses, but those that use TCP do not.
-        if counts.missing > missing
-            && matches!(socket, Socket::Tcp(_))
-            && Instant::now() >= next_warning
-        {
-            (missing, next_warning) = (counts.missing, Instant::now() + WARNING_INTERVAL);
-            warn(&format!(
-                "the stream has holes: {missing} frames are missing so far; an application with \
-                 --reliability 1 drops no late data"
-            ));
+        if let Socket::Tcp(tcp) = socket {
+            if counts.missing > missing && receiver.is_complete() {
+                tcp.reset_clients();
+            }
+            missing = counts.missing;
+
+            if missing > warned_of && Instant::now() >= next_warning {
+                (warned_of, next_warning) = (missing, Instant::now() + WARNING_INTERVAL);
+                warn(&describe_holes(receiver));
+            }
         }
+
         if let Some(message) = arrival.message {
             socket.deliver(&message.data).await;
         }

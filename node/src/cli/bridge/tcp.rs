@@ -108,6 +108,11 @@ impl Tcp {
         });
     }
 
+    /// Resets all connections, because the stream has a hole.
+    pub(super) fn reset_clients(&self) {
+        self.clients.borrow_mut().clear();
+    }
+
     /// Writes the queued data, and closes all connections cleanly.
     pub(super) async fn close(&self) {
         let mut clients = self.clients.take();

@@ -9,7 +9,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::bench::{Bench, Running, code, ends, eventually, noise};
+use crate::bench::{Bench, COMPLETE, Running, code, ends, eventually, noise};
 
 /// A deadline that a busy machine meets, so that no frame is dropped as late.
 const LENIENT: &str = "--within 60000";
@@ -140,6 +140,37 @@ async fn stalled_tcp_client_is_reset_and_delays_no_other() {
         0
     );
     assert_eq!(out.exit().await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hole_in_a_complete_stream_resets_the_clients_and_fails_the_bridge() {
+    let bench = Bench::new();
+    let _a = bench.local("a", "").await;
+    bench.deploy("a", "feed", "multicast", COMPLETE).await;
+    let (mut out, exit) = bridge(&bench, "a", "--out tcp://127.0.0.1:0").await;
+    let mut client = TcpStream::connect(exit).await.unwrap();
+    let mut source = Running::start(&bench, "--socket a/s publish feed");
+    eventually("the stream reaches the client", async || {
+        source.write("p").await;
+        timeout(PROBE_TIMEOUT, client.read_u8())
+            .await
+            .ok()
+            .map(drop)
+    })
+    .await;
+
+    // This is more than the node keeps.
+    out.signal(Signal::STOP);
+    for _ in 0..64 {
+        source.write("x".repeat(1 << 20)).await;
+    }
+    assert_eq!(source.exit().await, 0);
+    out.signal(Signal::CONT);
+
+    let cut = ends("the reset", client.read_to_end(&mut Vec::new())).await;
+    assert_eq!(cut.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
+    out.signal(Signal::TERM);
+    assert_eq!(out.exit().await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
