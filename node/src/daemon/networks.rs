@@ -88,6 +88,15 @@ impl NetworkScope {
     /// Puts this network's state in place. Returns the place of other state that it has set aside.
     pub(super) fn enter(&self) -> io::Result<Option<PathBuf>> {
         let mut owner = self.owner();
+        let file = self.dir.path().join(FILE);
+        if self.name == OPEN && owner == OPEN && file.exists() && self.recorded().is_none() {
+            return Err(io::Error::other(format!(
+                "{} is damaged, and the state may be that of a private network; start with its \
+                 psk_file, or delete that file to use the state in an open network",
+                file.display()
+            )));
+        }
+
         let mut aside = None;
         if owner != self.name && !self.may_inherit(&owner) {
             let stored = self.aside_dir(&owner);
@@ -248,6 +257,16 @@ mod tests {
             visit(dir.path(), old);
             assert_eq!(visit(dir.path(), new).unwrap(), old);
         }
+    }
+
+    #[test]
+    fn damaged_record_does_not_open_a_keyed_network() {
+        let dir = tempfile::tempdir().unwrap();
+        visit(dir.path(), OFFICE);
+        fs::write(dir.path().join(FILE), "").unwrap();
+
+        scope(dir.path(), OPEN).enter().unwrap_err();
+        assert_eq!(visit(dir.path(), OFFICE).unwrap(), OFFICE);
     }
 
     #[test]
