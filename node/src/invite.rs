@@ -186,6 +186,7 @@ impl fmt::Debug for Access {
 }
 
 /// The files of the current invitation, for the case that the next one is refused.
+#[derive(PartialEq, Eq)]
 pub(crate) struct Backup([(&'static str, Option<String>); 3]);
 
 impl Backup {
@@ -194,7 +195,17 @@ impl Backup {
         Self(names.map(|name| (name, read_document(&dir.join(name)).ok())))
     }
 
-    pub(crate) fn restore(self, dir: &Path) -> Result<(), StoreError> {
+    /// Puts these files back in place of `stored`, unless another command has replaced those.
+    pub(crate) fn restore(self, dir: &Path, stored: &Self) -> Result<(), StoreError> {
+        let failed = |error| StoreError {
+            path: dir.to_owned(),
+            error,
+        };
+        let _lock = InviteLock::acquire(dir).map_err(failed)?;
+        if Self::of(dir) != *stored {
+            return Ok(());
+        }
+
         for (name, text) in self.0 {
             let path = dir.join(name);
             if let Some(text) = text {

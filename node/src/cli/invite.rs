@@ -141,6 +141,7 @@ pub(super) fn join(global: &Global, args: &JoinArgs) -> Result<Exit, Failure> {
     let lock = join::lock(&invite, &dir, &sources)?;
     let backup = Backup::of(&dir);
     let file = join::store(&invite, &dir, &sources)?;
+    let stored = Backup::of(&dir);
     if invite.access == Access::Private && own.value(&keys::PSK_FILE).is_none() {
         warn(
             "the network is private, and the code has no key, so the node cannot connect; \
@@ -149,7 +150,7 @@ pub(super) fn join(global: &Global, args: &JoinArgs) -> Result<Exit, Failure> {
     }
     warn_of_overrides(&invite, &dir, run::prepare(global, &args.run)?);
     run::run(global, &args.run, StartedBy::Join, lock).map_err(|mut failure| {
-        if failure.exit == Exit::Denied && backup.restore(&dir).is_ok() {
+        if failure.exit == Exit::Denied && backup.restore(&dir, &stored).is_ok() {
             return failure.help("ask for a new code; your settings are as before");
         }
         failure.message = format!(

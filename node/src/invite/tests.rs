@@ -250,3 +250,20 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn backup_never_replaces_a_newer_invitation() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join(JOINED_FILE);
+    let store = |text| {
+        fs::write(&file, text).unwrap();
+        Backup::of(dir.path())
+    };
+
+    let (first, second, third) = (store("first"), store("second"), store("third"));
+    first.restore(dir.path(), &second).unwrap();
+    assert_eq!(fs::read_to_string(&file).unwrap(), "third");
+
+    second.restore(dir.path(), &third).unwrap();
+    assert_eq!(fs::read_to_string(&file).unwrap(), "second");
+}
