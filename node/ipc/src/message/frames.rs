@@ -211,7 +211,13 @@ impl Frame {
     pub const NOTICE: u32 = 64;
 }
 
-bodies!(Sent, FlushParams, Flushed, FramesRecv => recv, FramesFlush => flush);
+bodies!(Sent, Flushed, FramesRecv => recv, FramesFlush => flush);
+
+impl Body for FlushParams {
+    fn read(item: &Bytes) -> Result<Self, Malformed> {
+        FramesFlush::read(item).map(Self)
+    }
+}
 
 impl Body for FramesSend {
     fn read(item: &Bytes) -> Result<Self, Malformed> {
