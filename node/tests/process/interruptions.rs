@@ -1,17 +1,20 @@
 //! Each command that changes a running node is killed after each of its requests, run twice at
 //! once, and run between a start and a crash. A site must stay in service throughout.
 
-use std::{collections::BTreeMap, fs, io, path::Path, process::Stdio};
+use std::{
+    collections::BTreeMap, fs, io, os::unix::fs::PermissionsExt, path::Path, process::Stdio,
+};
 
 use opus_apps::PeerName;
 use opus_core::NodeId;
+use opus_ipc::message::NodeStatus;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, UnixListener, UnixStream},
 };
 
 use crate::bench::{
-    Bench, Namespaces, Node, TCP, assert_has, code, ends, errors, printed, serves, until,
+    Bench, Namespaces, Node, TCP, ask, assert_has, chmod, code, errors, printed, serves, until,
 };
 
 /// Later requests only poll.
@@ -296,6 +299,15 @@ async fn changes_of_limits_survive_interruptions() {
     let disk = case(&[], "limit --disk #MB", "limit", ":#000000,");
     changed.cancel_at_each_step(month).await;
 
+    changed
+        .bench
+        .replace(".config/opus/opus.toml", "limits.down = \"808 Mbit/s\"\n");
+    assert!(!changed.run_until("--socket n/s reload", 2).await);
+    changed.bench.text("--socket n/s reload").await;
+    changed
+        .await_effect(case(&[], "reload", "call node.config {}", "# Mbit/s"), 808)
+        .await;
+
     changed.restart().await;
     let lines = [month.command, "reload", disk.command].map(|line| changed.line(line, 777));
     futures::future::join_all(lines.iter().map(|line| changed.bench.text(line))).await;
@@ -311,8 +323,16 @@ fn count_files(dir: &Path) -> usize {
     entries.map(|entry| 1 + count_files(&entry.path())).sum()
 }
 
+async fn becomes_member(node: &Node) {
+    until("the node is a member", async || {
+        let status = ask(&node.socket, &NodeStatus {}).await;
+        status.is_ok_and(|status| status.membership.as_deref() == Some("member"))
+    })
+    .await;
+}
+
 /// Runs `words` in a new home, kills it once it has created `files` files, and repeats it. Also
-/// returns whether the first run got as far as its socket.
+/// returns whether the first run had become a member.
 async fn start_after_a_kill(words: &str, files: usize) -> (Node, Bench, bool) {
     let home = Bench::new();
     let line = format!("{words} --socket n/s --data-dir n/d --listen {TCP} --no-mdns");
@@ -320,13 +340,15 @@ async fn start_after_a_kill(words: &str, files: usize) -> (Node, Bench, bool) {
     let before = count_files(&home.path(""));
 
     node.spawn();
-    ends("the next file", async {
-        while count_files(&home.path("")) < before + files && !node.socket.exists() {
+    let has_files = async {
+        while count_files(&home.path("")) < before + files {
             tokio::task::yield_now().await;
         }
-    })
-    .await;
-    let is_last_step = node.socket.exists();
+    };
+    let is_last_step = tokio::select! {
+        () = has_files => false,
+        () = becomes_member(&node) => true,
+    };
     node.kill().await;
 
     (node.started().await, home, is_last_step)
@@ -340,10 +362,9 @@ async fn create_and_join_can_be_repeated_after_a_kill_at_each_file() {
         let join = format!("join {}", invitation["code"].as_str().unwrap());
         let (guest, _guest_home, has_joined) = start_after_a_kill(&join, files).await;
 
-        until("the guest is a member", async || {
-            guest.status().await.membership.as_deref() == Some("member")
-        })
-        .await;
+        becomes_member(&guest).await;
+        let key_dir = home.path(".config/opus").metadata().unwrap();
+        assert_eq!(key_dir.permissions().mode() & 0o077, 0);
         if has_created && has_joined {
             break;
         }
@@ -382,4 +403,64 @@ async fn only_one_of_two_simultaneous_joins_has_an_effect() {
         status["network"] == winner && status["membership"] == "member"
     })
     .await;
+}
+
+/// Stands in for systemctl. It keeps the unit's state in files, and kills its caller after the
+/// call with the number `LAST_CALL`.
+const SYSTEMCTL: &str = r#"#!/bin/sh
+echo "$2" >>calls
+case $2 in
+  daemon-reload) cat .config/systemd/user/opus-node.service >loaded || rm -f loaded ;;
+  reenable) cat loaded >enabled ;;
+  restart) cat loaded >active ;;
+  stop) rm active ;;
+  disable) rm enabled ;;
+  is-enabled) test -e enabled ;;
+  show) test -e active && echo active || echo inactive ;;
+esac
+code=$?
+[ "$(wc -l <calls)" = "$LAST_CALL" ] && kill -9 $PPID
+exit $code
+"#;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn service_commands_can_be_repeated_after_a_kill_at_each_call() {
+    if !Namespaces::MOUNTS.enter().await {
+        return;
+    }
+    crate::system::mount(&["-t", "tmpfs", "none"], "/run".as_ref());
+    fs::create_dir_all("/run/systemd/system").unwrap();
+    let home = Bench::new();
+    home.replace("bin/systemctl", SYSTEMCTL);
+    chmod(home.path("bin/systemctl"), 0o755);
+
+    let succeeds = async |action: &str, last_call: u32| {
+        fs::write(home.path("calls"), "").unwrap();
+        let mut command = home.command(&format!("service {action} --user"));
+        command.env("PATH", "bin:/usr/bin:/bin");
+        command.env("LAST_CALL", last_call.to_string());
+        command.output().await.unwrap().status.success()
+    };
+    let state = || ["loaded", "enabled", "active"].map(|file| home.path(file).exists());
+
+    for (action, opposite, calls) in [("install", "uninstall", 5), ("uninstall", "install", 7)] {
+        for last_call in 1..=calls + 1 {
+            assert!(succeeds(opposite, 0).await);
+            assert_eq!(
+                succeeds(action, last_call).await,
+                last_call > calls,
+                "{action}"
+            );
+
+            assert!(succeeds(action, 0).await, "{action} after call {last_call}");
+            assert_eq!(
+                state(),
+                [action == "install"; 3],
+                "{action} after call {last_call}"
+            );
+        }
+    }
+
+    let both = tokio::join!(succeeds("install", u32::MAX), succeeds("install", u32::MAX));
+    assert_eq!((both, state()), ((true, true), [true; 3]));
 }
