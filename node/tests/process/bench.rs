@@ -2,16 +2,17 @@
 
 use std::{
     fs, io,
-    net::{SocketAddr, TcpListener},
+    net::SocketAddr,
     ops::{Deref, DerefMut},
     os::unix::fs::PermissionsExt,
     path::Path,
+    sync::Mutex,
 };
 
 pub(crate) use opus_harness::*;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
-    net::{TcpStream, ToSocketAddrs},
+    net::{TcpSocket, TcpStream, ToSocketAddrs},
 };
 
 /// The program under test.
@@ -40,10 +41,17 @@ impl DerefMut for Bench {
     }
 }
 
-/// A TCP address on loopback that was free a moment ago.
+/// A TCP address on loopback for a server that starts later, or stops. The system gives its port
+/// to no other test, because an idle socket stays bound to it.
 pub(crate) fn free_address() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap()
+    static RESERVED: Mutex<Vec<TcpSocket>> = Mutex::new(Vec::new());
+
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = socket.local_addr().unwrap();
+    RESERVED.lock().unwrap().push(socket);
+    address
 }
 
 pub(crate) fn chmod(path: impl AsRef<Path>, mode: u32) {
@@ -74,7 +82,7 @@ pub(crate) async fn new_client(to: SocketAddr) -> io::Result<TcpStream> {
     use std::sync::atomic::{AtomicU16, Ordering};
     static NEXT: AtomicU16 = AtomicU16::new(1);
     let [high, low] = NEXT.fetch_add(1, Ordering::Relaxed).to_be_bytes();
-    let socket = tokio::net::TcpSocket::new_v4()?;
+    let socket = TcpSocket::new_v4()?;
     socket.bind(([127, 1, high, low], 0).into())?;
     socket.connect(to).await
 }
@@ -85,7 +93,7 @@ pub(crate) async fn send_from(
     to: SocketAddr,
     request: &str,
 ) -> io::Result<TcpStream> {
-    let socket = tokio::net::TcpSocket::new_v4()?;
+    let socket = TcpSocket::new_v4()?;
     socket.bind((from, 0).into())?;
     let mut stream = socket.connect(to).await?;
     stream.write_all(request.as_bytes()).await?;

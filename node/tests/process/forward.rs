@@ -11,7 +11,9 @@ use tokio::{
     net::{TcpListener, TcpStream, UdpSocket, UnixStream},
 };
 
-use crate::bench::{Bench, Node, Release, Running, TCP, assert_reset, ends, eventually, noise};
+use crate::bench::{
+    Bench, Node, Release, Running, TCP, assert_reset, ends, eventually, free_address, noise,
+};
 
 /// The service `box` at node `a`, with TCP port 22 and UDP port 53, and node `b` for its clients.
 struct Fixture {
@@ -27,7 +29,7 @@ impl Fixture {
     async fn start() -> Self {
         let bench = Bench::new();
         let [a, b] = bench.nodes(["a", "b"], "").await;
-        let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let tcp = TcpListener::bind(free_address()).await.unwrap();
         let udp = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let line = format!(
             "share 22:{} 53:{}/udp --name box --check none",

@@ -19,7 +19,9 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::bench::{Bench, Node, ask, ask_line, attachment, ends, eventually, noise, until};
+use super::bench::{
+    Bench, Node, ask, ask_line, attachment, ends, eventually, free_address, noise, until,
+};
 
 mod offers;
 
@@ -134,7 +136,7 @@ pub(crate) async fn logged_address(node: &Node, what: &str) -> SocketAddr {
 /// Runs a replica of the sample store, until its node or the task ends.
 async fn store(node: &Node) -> JoinHandle<()> {
     let client = node.connect("kv").await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = TcpListener::bind(free_address()).await.unwrap();
     let options = Options {
         app: "kv".to_owned(),
         capacity: 1_000,
@@ -270,7 +272,7 @@ async fn gateway_reaches_a_replica_that_cannot_be_dialled() {
 
 /// Starts a server that echoes each client's data after the client has finished sending.
 pub(crate) async fn echo() -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = TcpListener::bind(free_address()).await.unwrap();
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {

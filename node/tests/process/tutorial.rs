@@ -1,9 +1,12 @@
 //! Runs pages as written: creates their files, runs their commands and compares the output.
 
-use std::{collections::BTreeSet, fs, net::TcpListener, path::Path};
+use std::{collections::BTreeSet, fs, path::Path};
 
 use super::{
-    bench::{Bench, Namespaces, PROGRAM, Process, TCP, has_programs, skip, until, wait_timeout},
+    bench::{
+        Bench, Namespaces, PROGRAM, Process, TCP, free_address, has_programs, skip, until,
+        wait_timeout,
+    },
     clients::shell::{HAS_NODE_JS, HAS_PYTHON, is_available, run},
 };
 
@@ -24,8 +27,7 @@ fn blocks(page: &str) -> impl Iterator<Item = (&str, &str)> {
 
 /// Replaces the ports of the page, which may be in use here, with free ones.
 fn with_free_ports(script: &str) -> String {
-    let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    let [server, client] = listeners.map(|it| it.local_addr().unwrap().port().to_string());
+    let [server, client] = [(); 2].map(|()| free_address().port().to_string());
     let parts = script.split("8000").map(|it| it.replace("9000", &client));
     parts.collect::<Vec<_>>().join(&server)
 }

@@ -9,7 +9,7 @@ use hickory_proto::{
 use tokio::net::{TcpListener, UdpSocket};
 
 use crate::{
-    bench::{Bench, Running, ends, until},
+    bench::{Bench, Running, ends, free_address, until},
     services::{finds, logged_address, replica},
 };
 
@@ -85,7 +85,7 @@ async fn private_service_has_no_address() {
         .nodes(["a", "b"], "--set names.listen=127.0.0.1:0")
         .await;
     let names = logged_address(&b, "names in opus.").await;
-    let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let server = TcpListener::bind(free_address()).await.unwrap();
     let share = format!("share {} --name web", server.local_addr().unwrap().port());
     let has_address = async || {
         !query(names, "web.opus.", RecordType::A)
@@ -125,7 +125,7 @@ async fn short_name_follows_a_changed_pin() {
     let flags = "--listen /ip4/127.0.0.1/tcp/0 --set names.listen=127.0.0.1:0";
     let node = bench.node("a", flags).await;
     let names = logged_address(&node, "names in opus.").await;
-    let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let server = TcpListener::bind(free_address()).await.unwrap();
     let address = server.local_addr().unwrap();
     bench.deploy("a", "web", "service", "").await;
     let _attached = replica(&node, "web", address.port()).await;

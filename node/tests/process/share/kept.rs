@@ -7,7 +7,7 @@ use super::{
     server::{WebServer, assert_echoes, echo, echo_of},
     verb::start_forward,
 };
-use crate::bench::{Bench, Running, assert_has, eventually, until};
+use crate::bench::{Bench, Running, assert_has, eventually, free_address, until};
 
 async fn shares(bench: &Bench) -> Value {
     bench.json("--socket a/s shares").await["shares"].take()
@@ -99,7 +99,7 @@ async fn patience_covers_a_node_that_has_not_started() {
 async fn kept_share_never_moves_to_another_program_with_its_port() {
     let bench = Bench::new();
     let [mut node] = bench.nodes(["a"], "").await;
-    let usual = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let usual = TcpListener::bind(free_address()).await.unwrap();
     let port = usual.local_addr().unwrap().port();
     let private = TcpListener::bind(("127.0.0.77", port)).await.unwrap();
     let keep = |rest| format!("--socket a/s share {port} --keep --name {rest}");

@@ -15,7 +15,7 @@ use tokio::{
     task::{JoinHandle, JoinSet},
 };
 
-use crate::bench::{ends, eventually, new_client};
+use crate::bench::{ends, eventually, free_address, new_client};
 
 /// A web server on loopback. Dropping it closes all its sockets.
 ///
@@ -30,7 +30,7 @@ pub(super) struct WebServer {
 
 impl WebServer {
     pub(super) async fn start(name: &'static str) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = TcpListener::bind(free_address()).await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let is_healthy = Arc::new(AtomicBool::new(true));
         let health = Arc::clone(&is_healthy);

@@ -107,7 +107,7 @@ async fn failing_port_leaves_the_others_in_service() {
 async fn checks_and_clients_start_with_a_proxy_header() {
     let bench = Bench::new();
     let [node] = bench.nodes(["a"], "").await;
-    let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let server = TcpListener::bind(free_address()).await.unwrap();
     let port = server.local_addr().unwrap().port();
     let line = format!("share 80:{port} --name web --proxy-protocol --check tcp");
     let _share = Running::ready(&bench, "a", &line).await;
