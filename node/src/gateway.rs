@@ -3,7 +3,7 @@
 //!
 //! At a port of one service, each connection goes through a [`tunnel`] to the first TCP port of a
 //! replica. There are no retries after a replica has accepted: if it fails, the client is reset.
-//! The submodules serve the ports that services share by host name (docs/gateways.md).
+//! The submodules serve the ports that services share by host name (docs/operating/gateways.md).
 
 mod connection;
 mod host;

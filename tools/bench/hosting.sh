@@ -4,7 +4,8 @@
 #   cargo build --release -p opus-node -p opus-apphost --bins --example bare
 #   tools/bench/hosting.sh target/release [COMPONENT.wasm ...]
 #
-# Needs Linux, two cores, nginx, wrk, curl and iproute2. docs/components.md builds components.
+# Needs Linux, two cores, nginx, wrk, curl and iproute2. docs/guides/components.md builds
+# components.
 # All servers share core 0, and wrk has core 1. Each rate is the best of ROUNDS alternating runs.
 set -euo pipefail
 # A network of its own keeps the fixed ports free and the gateway private.

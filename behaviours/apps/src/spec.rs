@@ -459,7 +459,7 @@ impl Default for Sla {
 }
 
 impl AppKind {
-    /// All kinds, in the order of `docs/ipc.md`.
+    /// All kinds, in the order of `docs/reference/ipc.md`.
     pub const ALL: [Self; 4] = [
         Self::Multicast,
         Self::MultiSender,

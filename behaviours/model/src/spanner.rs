@@ -32,7 +32,7 @@ pub struct Stretches {
 ///
 /// No pair is further apart than `k` times its direct delay. Without a bound it is the minimum
 /// spanning tree. Few pairs need a search of the graph: in practice about `n^2 log n`; figures in
-/// docs/performance.md. Source: Opus 3.1; Althöfer et al. 1993.
+/// docs/reference/performance.md. Source: Opus 3.1; Althöfer et al. 1993.
 pub fn spanner(matrix: &Matrix, k: Stretch) -> Spanner {
     let nodes = matrix.len();
     let mut spanner = Spanner {

@@ -55,7 +55,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// Maximum payload of a frame in bytes: `limits.payload` in `docs/ipc.md`.
+    /// Maximum payload of a frame in bytes: `limits.payload` in `docs/reference/ipc.md`.
     pub const PAYLOAD_MAX: usize = header::PAYLOAD_MAX;
     /// Flows per source.
     pub const FLOWS: u8 = 16;
@@ -165,7 +165,8 @@ impl Default for BufferConfig {
 /// Flow control for local sinks.
 #[derive(Clone, Debug)]
 pub struct SinkConfig {
-    /// Maximum bytes buffered for a local sink from the moment it attaches (`docs/ipc.md`).
+    /// Maximum bytes buffered for a local sink from the moment it attaches
+    /// (`docs/reference/ipc.md`).
     pub buffer_bytes: usize,
     /// Maximum deliveries that a sink has received but not consumed. Further frames are buffered.
     pub unconsumed_frames: usize,

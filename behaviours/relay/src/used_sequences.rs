@@ -1,7 +1,7 @@
 //! Sequence numbers that local sources have used since the node started, and before.
 //!
-//! Sequence numbers must never repeat (`docs/ipc.md`), even after an overlay is closed and
-//! reopened. A member that missed the close would otherwise drop the new frames as duplicates.
+//! Sequence numbers must never repeat (`docs/reference/ipc.md`), even after an overlay is closed
+//! and reopened. A member that missed the close would otherwise drop the new frames as duplicates.
 
 use std::collections::BTreeMap;
 

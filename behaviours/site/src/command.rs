@@ -31,7 +31,7 @@ pub enum Command {
     Deploy {
         /// Request id, chosen by the caller.
         id: u64,
-        /// The `signed-app` encoding of `docs/ipc.md`.
+        /// The `signed-app` encoding of `docs/reference/ipc.md`.
         signed: Vec<u8>,
         /// Validate the spec without storing it.
         dry_run: bool,

@@ -21,7 +21,7 @@ use crate::{
     wire::{EPOCH_SHIFT, Message},
 };
 
-/// Bits of a sequence number below the boot count (`docs/ipc.md`, "Delivery").
+/// Bits of a sequence number below the boot count (`docs/reference/ipc.md`, "Delivery").
 const SEQUENCE_SHIFT: u32 = 40;
 
 /// The local node: its identity, connections, applications and outputs.

@@ -53,7 +53,7 @@
 //!   application from spreading, but displaces none that is in use.
 //! - The root lists every member, up to [`Config::members_max`].
 //!
-//! Source: Opus sections 2 and 3.1; `docs/ipc.md`, "Applications" and "Delivery".
+//! Source: Opus sections 2 and 3.1; `docs/reference/ipc.md`, "Applications" and "Delivery".
 
 #![forbid(unsafe_code)]
 

@@ -23,7 +23,7 @@
 //! covers at most 63 sinks, so in larger overlays it serves only the complaining ones. Only the
 //! source plans, so it cannot repair a part of the overlay that it cannot reach.
 //!
-//! Source: Opus 3.4; `docs/relay.md`.
+//! Source: Opus 3.4; `docs/internals/relay.md`.
 
 mod assignments;
 mod delivery;

@@ -1,10 +1,10 @@
 //! Runs an application's WebAssembly program at a node.
 //!
 //! A node starts `opus-apphost` for each application that has such a program. Like any component,
-//! it runs as a separate process in the node's sandbox (`docs/operations.md`). WebAssembly adds a
-//! second layer of isolation: the program sees only its own memory and the six functions of the
-//! module `opus` ([`guest`]). These exchange frames and replies, store state, and write to the log.
-//! A program that computes for too long between two host calls is terminated.
+//! it runs as a separate process in the node's sandbox (`docs/operating/operations.md`).
+//! WebAssembly adds a second layer of isolation: the program sees only its own memory and the six
+//! functions of the module `opus` ([`guest`]). These exchange frames and replies, store state, and
+//! write to the log. A program that computes for too long between two host calls is terminated.
 //!
 //! [`member`] implements the host side: the attachment to the node, and the [`clients`] of a
 //! service.

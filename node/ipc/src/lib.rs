@@ -18,7 +18,7 @@
 //! Limitations: tokens are rejected, because nodes do not issue them. Windows pipes are not
 //! supported.
 //!
-//! The normative schema is `docs/ipc/opus-ipc-1.cddl`, and `docs/ipc.md` explains it.
+//! The normative schema is `docs/ipc/opus-ipc-1.cddl`, and `docs/reference/ipc.md` explains it.
 
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]

@@ -1,4 +1,4 @@
-//! The `opus-ipc/1` service of a running node (docs/ipc.md).
+//! The `opus-ipc/1` service of a running node (docs/reference/ipc.md).
 //!
 //! The dispatcher of `opus-ipc` decodes, limits and authorises requests. Each method here becomes a
 //! request to the event loop or the data plane. Attachments and key values belong to their

@@ -1,4 +1,4 @@
-//! The subcommands. Scripts rely on their spelling (docs/operations.md).
+//! The subcommands. Scripts rely on their spelling (docs/operating/operations.md).
 
 use clap::{Parser, Subcommand};
 

@@ -33,7 +33,8 @@ pub(crate) const DROP_RATE: f64 = 0.01;
 const DEADLINE: Duration = Duration::from_millis(40);
 const FRAMES: u64 = 5_000;
 
-/// The rates of docs/performance.md: the interval in milliseconds, and the payload in bytes.
+/// The rates of docs/reference/performance.md: the interval in milliseconds, and the payload in
+/// bytes.
 pub(crate) const RATES: [(u64, usize); 5] = [(5, 100), (4, 24), (3, 24), (2, 24), (2, 100)];
 
 /// The remedies that a link may use.

@@ -1,7 +1,8 @@
 //! A flash crowd at some of the nodes: slots follow the demand, and all requests are answered.
 //!
 //! The test uses six nodes, or `OPUS_CROWD_NODES`. One service is of tier 0 and should be
-//! unaffected. Timings are printed but not asserted; `docs/performance.md` has the figures.
+//! unaffected. Timings are printed but not asserted; `docs/reference/performance.md` has the
+//! figures.
 
 use std::{
     fs,

@@ -37,19 +37,19 @@ async fn tutorial_runs_as_written() {
     let bench = Bench::new();
     let probe = format!("curl --version && {HAS_PYTHON} && {HAS_NODE_JS}");
     if is_available(&bench, &probe).await {
-        run_page(&bench, include_str!("../../../docs/tutorial.md")).await;
+        run_page(&bench, include_str!("../../../docs/guides/tutorial.md")).await;
     }
 }
 
 #[tokio::test]
 async fn hosting_page_runs_as_written() {
-    run_page_with_node(include_str!("../../../docs/hosting.md")).await;
+    run_page_with_node(include_str!("../../../docs/guides/hosting.md")).await;
 }
 
 #[tokio::test]
 #[ignore = "takes minutes, and needs --release, opus-apphost and the page's three toolchains"]
 async fn components_page_runs_as_written() {
-    run_page_with_node(include_str!("../../../docs/components.md")).await;
+    run_page_with_node(include_str!("../../../docs/guides/components.md")).await;
 }
 
 #[tokio::test]

@@ -1,8 +1,9 @@
 //! Data path benchmark: three nodes in a chain on loopback, over TCP and QUIC.
 //!
-//! Run it with `cargo run --release --bin opus-testnet -- chain` (see docs/performance.md). Each
-//! node runs the full behaviour on its own thread. The benchmark reports the CPU time of the middle
-//! node's thread: decryption, framing, forwarding, encryption and the kernel.
+//! Run it with `cargo run --release --bin opus-testnet -- chain` (see
+//! docs/reference/performance.md). Each node runs the full behaviour on its own thread. The
+//! benchmark reports the CPU time of the middle node's thread: decryption, framing, forwarding,
+//! encryption and the kernel.
 
 use std::{
     io::Write,

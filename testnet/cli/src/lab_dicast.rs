@@ -1,7 +1,7 @@
 //! Compares the hierarchy's idle traffic on real nodes with the simulator's estimate.
 //!
 //! Run it with `cargo run --release --bin opus-testnet -- lab-dicast 200` (see
-//! docs/performance.md). It uses virtual time and one core.
+//! docs/reference/performance.md). It uses virtual time and one core.
 //!
 //! The exit code is 1 if the ratio exceeds its limit or no single tree forms, and 2 for invalid
 //! flags.

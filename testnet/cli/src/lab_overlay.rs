@@ -1,9 +1,9 @@
 //! Builds a LAST or a k-spanner with real nodes, and evaluates it against the emulated delays.
 //!
 //! Run it with `cargo run --release --bin opus-testnet -- lab-overlay 200 --kind last` (see
-//! docs/performance.md). Full swarms run over emulated links, in virtual time and on one core. Node
-//! 0 deploys an application and attaches as its source, and all other nodes attach as sinks. The
-//! overlay must meet the application's bound plus [`SLACK_MS`].
+//! docs/reference/performance.md). Full swarms run over emulated links, in virtual time and on one
+//! core. Node 0 deploys an application and attaches as its source, and all other nodes attach as
+//! sinks. The overlay must meet the application's bound plus [`SLACK_MS`].
 //!
 //! The exit code is 1 if the overlay is incomplete or exceeds its bound, and 2 for invalid flags.
 //! The results are also written with exit code 1.

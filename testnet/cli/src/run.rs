@@ -195,7 +195,10 @@ fn run_file(args: &RunArgs) -> anyhow::Result<RunReport> {
         market::Scenario::KIND => run_kind::<market::Scenario>(args, &text),
         whole::Scenario::KIND => run_kind::<whole::Scenario>(args, &text),
         whole::TownScenario::KIND => run_kind::<whole::TownScenario>(args, &text),
-        other => bail!("{}: unknown kind {other:?}; see docs/testing.md", invalid()),
+        other => bail!(
+            "{}: unknown kind {other:?}; see docs/internals/testing.md",
+            invalid()
+        ),
     }
 }
 

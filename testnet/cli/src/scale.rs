@@ -1,6 +1,6 @@
 //! Measures the time for N nodes to join one overlay, and the memory and connections per node.
 //!
-//! Run it with `cargo run --bin opus-testnet -- scale 300` (see docs/performance.md). It
+//! Run it with `cargo run --bin opus-testnet -- scale 300` (see docs/reference/performance.md). It
 //! uses virtual time, so the wall time is the CPU time of all nodes on one core.
 //!
 //! Resident memory depends on the peak number of connections, which occurs while all nodes look for
@@ -32,7 +32,10 @@ pub(crate) struct ScaleArgs {
 pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<ExitCode> {
     let mib = run_paused(measure(usize::from(args.nodes)))?;
     if let Some(max) = args.mib_max.filter(|max| mib > *max) {
-        bail!("memory per node is {mib:.2} MiB, above the limit of {max}; see docs/performance.md");
+        bail!(
+            "memory per node is {mib:.2} MiB, above the limit of {max}; \
+             see docs/reference/performance.md"
+        );
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -8,7 +8,7 @@
 //!
 //! The faults are crashes and restarts, one-way and two-way cuts, degraded links, stalls, clock
 //! skew and [`churn`]. Traffic is counted per node ([`driver::account`]). The scenario
-//! `dicast-100k` measures the simulator's own time and memory (`docs/performance.md`).
+//! `dicast-100k` measures the simulator's own time and memory (`docs/reference/performance.md`).
 //!
 //! A [`ScenarioFile`] states a claim, the settings of a [`ScenarioKind`] and bounds on the results.
 //! The kind of an overlay, [`Scenario`], drives programs that attach, publish and receive, injects

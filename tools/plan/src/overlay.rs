@@ -2,7 +2,7 @@
 //!
 //! Above 2,000 nodes, the lower bound of a LAST is the minimum spanning tree, which ignores alpha.
 //!
-//! Source: Opus 3.1; the options and the JSON are described in docs/overlay.md.
+//! Source: Opus 3.1; the options and the JSON are described in docs/internals/overlay.md.
 
 mod figures;
 mod input;

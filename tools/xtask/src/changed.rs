@@ -1,8 +1,8 @@
 //! The fast loop: checks the crates that an edit affects, in about two minutes with a warm cache.
 //!
 //! The crates that changed and those that depend on them are checked by clippy and by their quick
-//! tests (layers 1 to 3 of docs/testing.md): all tests of a pure crate, the unit tests of the
-//! others.
+//! tests (layers 1 to 3 of docs/internals/testing.md): all tests of a pure crate, the unit tests of
+//! the others.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

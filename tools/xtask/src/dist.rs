@@ -1,4 +1,5 @@
-//! Builds the release artefacts of docs/install.md from one build of the programs per target.
+//! Builds the release artefacts of docs/operating/install.md from one build of the programs per
+//! target.
 //!
 //! `toolchain` compiles, `payload` collects the files that all artefacts share, and each format
 //! arranges them in a `Stage`. Equal programs and an equal commit give equal artefacts.

@@ -2,7 +2,7 @@
 //!
 //! `tidy` enforces the architecture: crate dependencies, purity, file lengths and forbidden words.
 //! `fast` checks one edit, and `ci` runs `.ci/run`. `vectors` checks the IPC golden vectors.
-//! The others build and check a release (docs/install.md).
+//! The others build and check a release (docs/operating/install.md).
 //!
 //! This crate depends on no other workspace crate, so it builds in seconds and runs even when they
 //! do not compile.
@@ -34,7 +34,7 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Task {
-    /// Check the rules of docs/architecture.md and docs/testing.md
+    /// Check the rules of docs/internals/architecture.md and docs/internals/testing.md
     Tidy,
     /// Run fmt, tidy, clippy and the quick tests for changed crates and their dependants
     Fast {

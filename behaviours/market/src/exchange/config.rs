@@ -1,4 +1,4 @@
-//! Configuration of the exchange. The figures in `docs/market.md` use the defaults.
+//! Configuration of the exchange. The figures in `docs/internals/market.md` use the defaults.
 
 use std::time::Duration;
 

@@ -95,7 +95,7 @@ fn source_replaces_an_only_child_that_drops_or_withholds_frames() {
                 FRAMES_PER_REPORT
             }
         });
-        // Further down, it still attracts members that have not tried it (docs/lines.md).
+        // Further down, it still attracts members that have not tried it (docs/internals/lines.md).
         let starving = stream.starving();
         assert!(starving.len() <= 3, "seed {seed}: {starving:?}");
         let attracted = children_of(&world, weak);
@@ -139,7 +139,7 @@ fn members_of_an_ordinary_tree_leave_a_withholding_parent() {
 }
 
 /// The members cannot tell this from a lossy line of the source's child, and switch parents for two
-/// minutes (docs/lines.md).
+/// minutes (docs/internals/lines.md).
 #[test]
 fn tree_settles_although_the_source_loses_frames() {
     let mut world = settled(4);

@@ -4,7 +4,7 @@ use opus_core::NodeId;
 use opus_model::Position;
 use serde::{Deserialize, Serialize};
 
-/// The role in which a program attaches (`as` in `docs/ipc.md`).
+/// The role in which a program attaches (`as` in `docs/reference/ipc.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Role {
     /// A sender.

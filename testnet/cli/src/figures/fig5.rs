@@ -2,8 +2,8 @@
 //! retransmitting from the join node.
 //!
 //! The figure compares three sets of numbers: those in section 3.4, those computed from the link
-//! loss rates, and those measured in the simulator. `docs/paper-map.md` explains why the paper's
-//! 99.8 % is unattainable.
+//! loss rates, and those measured in the simulator. `docs/internals/paper-map.md` explains why the
+//! paper's 99.8 % is unattainable.
 
 use std::{path::PathBuf, process::ExitCode};
 

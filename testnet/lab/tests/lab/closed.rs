@@ -83,7 +83,10 @@ async fn is_inside(lab: &Lab, node: usize) -> bool {
     false
 }
 
-#[expect(clippy::print_stderr, reason = "docs/performance.md has these figures")]
+#[expect(
+    clippy::print_stderr,
+    reason = "docs/reference/performance.md has these figures"
+)]
 async fn within_bar(what: &str, mut is_done: impl AsyncFnMut() -> bool) {
     let began = Instant::now();
     while !is_done().await {

@@ -84,7 +84,7 @@ async fn stream_to_weak(bed: &mut Bed, limit: Duration) -> anyhow::Result<Durati
     }
     stream.send(START_S).await?;
     // If weak sinks join first, they move below the strong ones while frames flow
-    // (docs/overlay.md).
+    // (docs/internals/overlay.md).
     let (_, lost) = stream.worst_sink().await?;
     bed.known("frames that a sink lost at the start", lost, START_LOST_MAX)?;
     stream.count_anew()?;

@@ -41,7 +41,7 @@ pub(super) async fn released(bed: &mut Bed, limit: Duration) -> anyhow::Result<D
 
 /// Returns the time until all nodes count each other, or all but `a1` in the known miss: a released
 /// node behind a router that founds the tree stays its agent, although other homes cannot dial it
-/// (docs/dicast.md).
+/// (docs/internals/dicast.md).
 async fn agree_or_known_miss(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
     let begun = Instant::now();
     loop {

@@ -48,7 +48,8 @@ const LINTS: Rule = Rule {
 const SCENARIO: Rule = Rule {
     name: "scenario-named",
     why: "every scenario checks a claim that the docs state",
-    fix: "list the scenario with its claim in docs/paper-map.md or docs/testing.md",
+    fix: "list the scenario with its claim in docs/internals/paper-map.md or \
+          docs/internals/testing.md",
 };
 
 /// Checks every file by itself, and the scenarios against the docs.

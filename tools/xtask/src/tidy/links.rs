@@ -17,7 +17,7 @@ const NO_TEST: Rule = Rule {
 };
 
 /// Pages on which long names in backticks refer to tests.
-const PROVING: [&str; 2] = ["docs/paper-map.md", "docs/testing.md"];
+const PROVING: [&str; 2] = ["docs/internals/paper-map.md", "docs/internals/testing.md"];
 
 /// Minimum number of words for a name to count as a test name.
 const WORDS_MIN: usize = 4;
@@ -191,7 +191,7 @@ mod tests {
                 .map(|finding| finding.what)
                 .collect::<Vec<_>>()
         };
-        let page = "docs/paper-map.md";
+        let page = "docs/internals/paper-map.md";
         assert_eq!(
             broken(page, "| `a_node_finds_its_way` | `rtt_us` |"),
             [""; 0]

@@ -1,4 +1,4 @@
-//! Checks crate dependencies against the direction table of docs/architecture.md.
+//! Checks crate dependencies against the direction table of docs/internals/architecture.md.
 //!
 //! `model` and `core` <- the protocols <- `site`; `core` <- `swarm` -> libp2p; all of them <-
 //! `node`; `core`, `site`, `net` <- `sim`; `config` <- `transport` <- `runtime` <- `node`;
@@ -15,13 +15,13 @@ const DIRECTION: Rule = Rule {
          the node",
     fix: "move the decision to behaviours/site, or the shared type to behaviours/core; if the \
            architecture really changes, change ROOMS in tools/xtask/src/tidy/rooms.rs together \
-           with docs/architecture.md",
+           with docs/internals/architecture.md",
 };
 
 const UNKNOWN: Rule = Rule {
     name: "room",
     why: "every crate has its place in the direction table",
-    fix: "add it to ROOMS in tools/xtask/src/tidy/rooms.rs and to docs/architecture.md",
+    fix: "add it to ROOMS in tools/xtask/src/tidy/rooms.rs and to docs/internals/architecture.md",
 };
 
 const PURE: Rule = Rule {

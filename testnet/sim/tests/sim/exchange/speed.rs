@@ -93,7 +93,7 @@ fn run(cells: usize, reach: usize, seed: u64) -> Run {
     }
 }
 
-/// `docs/performance.md` uses `OPUS_MARKET_SEEDS=20 OPUS_MARKET_CELLS=100`.
+/// `docs/reference/performance.md` uses `OPUS_MARKET_SEEDS=20 OPUS_MARKET_CELLS=100`.
 #[test]
 fn flash_crowd_converges_within_a_few_rounds() {
     let number = |name: &str, default: u64| {
