@@ -15,7 +15,7 @@
 //!
 //! The runner does not distribute native programs.
 //!
-//! Source: Opus 2 (the site manager starts replicas); `docs/operating/operations.md`.
+//! Source: Opus 2 (the site manager starts replicas); `docs/operating/sandbox.md`.
 
 pub mod confine;
 mod desired;

@@ -8,7 +8,7 @@
 //!
 //! The crate has only functions over plain data, so the command line can sign specs offline.
 //!
-//! Source: `docs/reference/ipc.md`, "Applications".
+//! Source: `docs/reference/spec.md`.
 
 #![forbid(unsafe_code)]
 

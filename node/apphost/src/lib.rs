@@ -1,7 +1,7 @@
 //! Runs an application's WebAssembly program at a node.
 //!
 //! A node starts `opus-apphost` for each application that has such a program. Like any component,
-//! it runs as a separate process in the node's sandbox (`docs/operating/operations.md`).
+//! it runs as a separate process in the node's sandbox (`docs/operating/sandbox.md`).
 //! WebAssembly adds a second layer of isolation: the program sees only its own memory and the six
 //! functions of the module `opus` ([`guest`]). These exchange frames and replies, store state, and
 //! write to the log. A program that computes for too long between two host calls is terminated.

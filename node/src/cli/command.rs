@@ -1,4 +1,4 @@
-//! The subcommands. Scripts rely on their spelling (docs/operating/operations.md).
+//! The subcommands. Scripts rely on their spelling (docs/reference/commands.md).
 
 use clap::{Parser, Subcommand};
 

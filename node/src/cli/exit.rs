@@ -11,7 +11,7 @@ use opus_ipc::{
 
 use crate::invite::{CodeError, StoreError};
 
-/// The exit codes of docs/operating/operations.md.
+/// The exit codes of docs/reference/commands.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Exit {
     /// Success.

@@ -7,7 +7,7 @@ use opus_ipc::{
     client::{CallError, ConnectError},
 };
 
-/// The exit codes of failed commands, as in docs/operating/operations.md.
+/// The exit codes of failed commands, as in docs/reference/commands.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
     /// The operation failed.

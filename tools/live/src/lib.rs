@@ -7,7 +7,7 @@
 //!
 //! The program talks to its node through opus-ipc. It neither decodes nor converts video.
 //!
-//! Source: `docs/guides/live.md`; Opus 1.
+//! Source: `docs/internals/live.md`; Opus 1.
 
 mod admit;
 mod cli;

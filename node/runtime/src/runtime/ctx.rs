@@ -209,7 +209,7 @@ impl RuntimeCtx {
         }
     }
 
-    /// Logs the line that ban tools parse (docs/operating/operations.md).
+    /// Logs the line that ban tools parse (docs/operating/monitoring.md).
     pub(super) fn log_abuse(&mut self, peer: &NodeId, reason: &str, score: u32) {
         let peer = opus_swarm::peer_id(peer);
         let mut addresses = self

@@ -1,7 +1,7 @@
 //! Address hints, and the policy for dialling and sharing addresses.
 //!
 //! Loopback, private, CGNAT, link-local and ULA addresses learned from peers are neither dialled
-//! nor shared (docs/operating/operations.md). Homes reuse private ranges, so such an address may
+//! nor shared (docs/reference/settings.md). Homes reuse private ranges, so such an address may
 //! lead to an unrelated device. The `home` profile allows the node's own subnets, for addresses
 //! from mDNS or from a peer connected over a private address. Configured addresses are always
 //! dialled. A node that listens only on loopback dials only loopback.

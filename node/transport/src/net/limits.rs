@@ -33,7 +33,7 @@ use opus_swarm::Clock;
 
 use super::addr::{block_of, ip_of, is_name, is_relayed};
 
-/// The limits; defaults as in docs/operating/operations.md.
+/// The limits; defaults as in docs/reference/settings.md.
 #[derive(Clone, Copy, Debug)]
 pub struct AddressLimits {
     /// Maximum connections per IP address.

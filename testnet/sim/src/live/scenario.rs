@@ -16,7 +16,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// The application, in the format of `docs/guides/programs.md`.
+    /// The application, in the format of `docs/reference/spec.md`.
     pub spec: toml::Table,
     /// Relays, uplinks and the stream.
     pub world: World,

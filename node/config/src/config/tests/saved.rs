@@ -263,7 +263,7 @@ fn rust_log_is_the_weakest_filter() {
 
 #[test]
 fn manual_names_every_key() {
-    let manual = include_str!("../../../../../docs/operating/operations.md");
+    let manual = include_str!("../../../../../docs/reference/settings.md");
     for key in keys::KEYS {
         let name = format!("`{}`", key.name);
         let mut rows = manual.lines().filter_map(|line| line.strip_prefix("| "));
