@@ -10,10 +10,8 @@ use super::{
     clients::shell::{HAS_NODE_JS, HAS_PYTHON, is_available, run},
 };
 
-/// The README's lines that build or install. The scripts in `tools/xtask/dist` run the first three.
-const BUILD_LINES: [&str; 4] = [
-    "tar xf opus-0.1.0-x86_64-linux.tar.gz && \
-     export PATH=\"$PWD/opus-0.1.0-x86_64-linux/bin:$PATH\"",
+/// The README's lines that build or install. The scripts in `tools/xtask/dist` run the first two.
+const BUILD_LINES: [&str; 3] = [
     "cargo install --locked --git \"file://$PWD\" opus-node opus-apphost opus-live",
     "cargo run --profile demo --bin opus-demo",
     "cargo test --workspace",
