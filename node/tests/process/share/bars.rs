@@ -1,4 +1,10 @@
-//! Unmodified clients during a failover.
+//! Unmodified clients during a failover, and the speed of a download. Both print their figures.
+
+use std::{
+    io::{BufRead, BufReader, Write},
+    net::{SocketAddr, TcpListener},
+    thread,
+};
 
 use tokio::{process::Command, time::Instant};
 
@@ -7,8 +13,10 @@ use super::{
     verb::{start_forward, with_permit},
 };
 use crate::bench::{
-    Bench, Chromium, Namespaces, Running, assert_reset, ends, eventually, has_programs,
+    Bench, Chromium, Namespaces, Running, assert_reset, ends, eventually, has_programs, noise,
 };
+
+const GIGABYTE: usize = 1 << 30;
 
 /// Runs `curl`, which must succeed, and returns its output.
 async fn curl(arguments: &[&str]) -> String {
@@ -63,4 +71,56 @@ async fn curl_and_browser_survive_the_death_of_a_replica() {
     }
     assert_reset(cut).await;
     assert_echoes(&mut kept).await;
+}
+
+/// Serves a gigabyte to each of `clients` clients, and returns its port.
+fn serve_gigabytes(clients: usize) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    thread::spawn(move || {
+        let chunk = noise(1 << 20);
+        let requests = listener.incoming().flatten().filter(|stream| {
+            let (mut reader, mut request) = (BufReader::new(stream), String::new());
+            while reader.read_line(&mut request).is_ok_and(|bytes| bytes > 2) {}
+            !request.is_empty()
+        });
+        for mut stream in requests.take(clients) {
+            write!(
+                stream,
+                "HTTP/1.1 200 OK\r\nContent-Length: {GIGABYTE}\r\n\r\n"
+            )
+            .unwrap();
+            for _ in 0..GIGABYTE / chunk.len() {
+                stream.write_all(&chunk).unwrap();
+            }
+        }
+    });
+    port
+}
+
+/// Downloads the gigabyte, and returns the speed in MB/s.
+async fn download(at: SocketAddr) -> f64 {
+    let url = format!("http://{at}/");
+    let figures = "%{size_download} %{speed_download}";
+    let output = curl(&["-o", "/dev/null", "-w", figures, &url]).await;
+    let (size, speed) = output.split_once(' ').unwrap();
+    assert_eq!(size.parse(), Ok(GIGABYTE));
+    speed.parse::<f64>().unwrap() / 1e6
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a measurement: run it with --release --nocapture on an idle machine"]
+async fn prints_download_speed_relative_to_a_direct_connection() {
+    let bench = Bench::new();
+    let _nodes = bench.nodes(["a", "b"], "").await;
+    let port = serve_gigabytes(3);
+    let line = format!("share 80:{port} --name big --check none");
+    let _share = Running::ready(&bench, "a", &line).await;
+    let direct = download(([127, 0, 0, 1], port).into()).await;
+    println!("direct: {direct:.0} MB/s");
+    for (node, path) in [("a", "one node"), ("b", "two nodes")] {
+        let (_forward, at) = start_forward(&bench, node, "big 0:80").await;
+        let speed = download(at).await;
+        println!("{path}: {speed:.0} MB/s, {:.2} of direct", speed / direct);
+    }
 }

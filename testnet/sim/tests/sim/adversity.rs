@@ -1,10 +1,10 @@
 //! Runs the dicast fault scenarios at small sizes. Each test checks that the fault occurs, is
-//! measured and is survived. All messages pass the codec.
+//! measured and is survived.
 
 use opus_core::testing::test_seed;
-use opus_sim::{CiOverrides, DicastOutcome, DicastScenario, RunOptions, ScenarioKind};
+use opus_sim::{CiOverrides, DicastOutcome, DicastScenario, ScenarioKind};
 
-use crate::files::small;
+use crate::files::{outcome, small};
 
 fn scenario(name: &str) -> DicastScenario {
     let file = small::<DicastScenario>(name);
@@ -16,11 +16,7 @@ fn scenario(name: &str) -> DicastScenario {
 }
 
 fn run(scenario: &DicastScenario) -> DicastOutcome {
-    let options = RunOptions {
-        encode: true,
-        ..RunOptions::default()
-    };
-    let outcome = scenario.run(test_seed(1), options).unwrap();
+    let outcome = outcome(scenario, test_seed(1));
     let summary = || DicastOutcome {
         history: Vec::new(),
         ..outcome.clone()

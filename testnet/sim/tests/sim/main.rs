@@ -6,6 +6,7 @@ mod adversity;
 mod dicast;
 mod exchange;
 mod files;
+mod hierarchy;
 mod live;
 mod market;
 mod relay;
