@@ -153,7 +153,11 @@ impl PlanJson {
         });
         let standby = plan.standby.iter().map(|standby| AnswerStandby {
             node: standby.node,
-            links: standby.links.iter().map(|&it| query.links[it]).collect(),
+            links: standby
+                .links
+                .iter()
+                .map(|&link| query.links[link])
+                .collect(),
         });
         Self {
             format: "opus-relay-plan/1",
@@ -185,7 +189,12 @@ const fn name(mode: Mode) -> &'static str {
 
 /// Formats the plan's links and predictions as text.
 fn text(planned: &Planned, target: f64) -> String {
-    let Planned { query, plan, .. } = planned;
+    let Planned {
+        query,
+        attainable,
+        plan,
+        prediction,
+    } = planned;
     let links = query.network.links();
     let mut text = String::new();
     let mut line = |line: String| {
@@ -219,16 +228,21 @@ fn text(planned: &Planned, target: f64) -> String {
             ));
             continue;
         }
-        let ids = standby.links.iter().map(|&it| query.links[it].to_string());
+        let ids = standby
+            .links
+            .iter()
+            .map(|&link| query.links[link].to_string());
         let ids = ids.collect::<Vec<_>>().join(", ");
         line(format!("  standby  at node {}: links {ids}", standby.node));
     }
-    for (label, value) in [
-        ("\n  on time       ", planned.prediction.reliability),
-        ("  sends/frame   ", planned.prediction.sends),
-        ("  over all links", planned.attainable.reliability),
-    ] {
-        line(format!("{label} {value:>14.10}"));
-    }
+    line(format!(
+        "\n  on time        {:>14.10}",
+        prediction.reliability
+    ));
+    line(format!("  sends/frame    {:>14.10}", prediction.sends));
+    line(format!(
+        "  over all links {:>14.10}",
+        attainable.reliability
+    ));
     text
 }

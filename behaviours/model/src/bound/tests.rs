@@ -11,10 +11,14 @@ use crate::{
     tree::Tree,
 };
 
+fn alpha(factor: f64) -> Stretch {
+    Stretch::new(factor).unwrap()
+}
+
 #[test]
 fn four_node_example_is_exact() {
     let matrix = Matrix::parse("0 10 20 22\n10 0 11 14\n20 11 0 5\n22 14 5 0").unwrap();
-    assert!((lower_bound(&matrix, 0, Stretch::new(1.1).unwrap()) - 35.0).abs() < 1e-9);
+    assert!((lower_bound(&matrix, 0, alpha(1.1)) - 35.0).abs() < 1e-9);
 }
 
 #[test]
@@ -23,9 +27,9 @@ fn planetlab_figures_are_exact() {
         return;
     };
     let matrix = Matrix::parse(&text).unwrap();
-    let of = |factor| lower_bound(&matrix, 0, Stretch::new(factor).unwrap());
-    assert_eq!(format!("{:.3}", of(1.25)), "3399.617");
-    assert_eq!(format!("{:.3}", of(1.5)), "3344.910");
+    let of = |factor| format!("{:.3}", lower_bound(&matrix, 0, alpha(factor)));
+    assert_eq!(of(1.25), "3399.617");
+    assert_eq!(of(1.5), "3344.910");
 }
 
 #[test]

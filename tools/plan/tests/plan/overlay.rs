@@ -287,9 +287,12 @@ fn write_failure_exits_with_1() {
 
 #[test]
 fn figures_of_planetlab_are_exact() {
-    let file = data("planetlab/rtt-ms-490.txt");
-    let Ok(file) = file.inspect_err(|why| println!("SKIP: {why}")) else {
-        return;
+    let file = match data("planetlab/rtt-ms-490.txt") {
+        Ok(file) => file,
+        Err(why) => {
+            println!("SKIP: {why}");
+            return;
+        }
     };
     let of = |options: &str| answer("", &format!("--matrix {file} {options}"));
     let thousandths = |figure: &Value| format!("{:.3}", figure.as_f64().unwrap());

@@ -227,7 +227,10 @@ mod tests {
         };
         let members = BTreeMap::from([("a".to_owned(), member)]);
         let findings = check_manifests(&Tree::of(files), &members);
-        findings.iter().map(|it| it.rule.name).collect()
+        findings
+            .into_iter()
+            .map(|finding| finding.rule.name)
+            .collect()
     }
 
     #[test]

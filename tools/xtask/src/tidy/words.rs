@@ -93,7 +93,10 @@ mod tests {
         let text = format!("first\n{line}\n");
         let findings = check(&Tree::of(&[(file, &text)]));
         assert!(findings.iter().all(|finding| finding.line == 2));
-        findings.iter().map(|it| it.rule.name).collect()
+        findings
+            .into_iter()
+            .map(|finding| finding.rule.name)
+            .collect()
     }
 
     #[test]
