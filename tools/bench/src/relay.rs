@@ -5,7 +5,7 @@
 //! are measured in turn, in a rotating order. The result is the median of the per-round ratios,
 //! because a busy machine slows both parts of a ratio.
 //!
-//! This needs the feature `relay`.
+//! This needs the feature `relay`. Gossipsub and zenoh need features of their own names.
 //!
 //! Limitations: all servers share one machine, so throughput reflects the work of the whole line.
 //! The CPU time of a middle server gives the cost of one hop. There is one stream and one
@@ -15,6 +15,8 @@
 mod certs;
 #[cfg(feature = "relay")]
 mod drive;
+#[cfg(feature = "gossipsub")]
+mod gossipsub;
 #[cfg(feature = "relay")]
 mod host;
 #[cfg(feature = "relay")]
@@ -28,6 +30,8 @@ mod opus;
 pub mod report;
 #[cfg(feature = "relay")]
 mod run;
+#[cfg(feature = "zenoh")]
+mod zenoh;
 
 use std::path::PathBuf;
 
@@ -36,6 +40,8 @@ use serde::Serialize;
 
 #[cfg(feature = "relay")]
 pub use self::run::run;
+#[cfg(feature = "zenoh")]
+pub use self::zenoh::route;
 
 /// Options of `relay`.
 #[derive(Args, Clone, Debug)]
@@ -62,8 +68,8 @@ pub struct Options {
         value_parser = clap::value_parser!(u16).range(1..=16)
     )]
     pub relays: Vec<u16>,
-    /// Systems to compare with Opus
-    #[arg(long, value_enum, value_delimiter = ',', default_value = "nats")]
+    /// Systems to compare with Opus [default: all in this build]
+    #[arg(long, value_enum, value_delimiter = ',')]
     pub beside: Vec<Side>,
 }
 
@@ -76,14 +82,33 @@ pub enum Side {
     Opus,
     /// nats-server with leaf nodes and TLS.
     Nats,
+    /// libp2p's gossipsub with Noise.
+    #[cfg(feature = "gossipsub")]
+    Gossipsub,
+    /// Routers of zenoh with TLS.
+    #[cfg(feature = "zenoh")]
+    Zenoh,
 }
 
 impl Side {
+    /// The other systems that this build can measure.
+    pub const BUILT: &[Self] = &[
+        Self::Nats,
+        #[cfg(feature = "gossipsub")]
+        Self::Gossipsub,
+        #[cfg(feature = "zenoh")]
+        Self::Zenoh,
+    ];
+
     /// Returns the name used in tables and options.
     pub fn name(self) -> &'static str {
         match self {
             Self::Opus => "opus",
             Self::Nats => "nats",
+            #[cfg(feature = "gossipsub")]
+            Self::Gossipsub => "gossipsub",
+            #[cfg(feature = "zenoh")]
+            Self::Zenoh => "zenoh",
         }
     }
 }
@@ -92,7 +117,7 @@ impl Side {
 #[cfg(not(feature = "relay"))]
 pub fn run(_: &Options) -> anyhow::Result<()> {
     anyhow::bail!(
-        "this program was built without the feature `relay`; \
+        "this program was built without the other systems; \
          cargo run --release -p opus-bench --features relay -- relay"
     )
 }

@@ -3,5 +3,6 @@
 #![cfg(test)]
 
 mod instance;
+mod linear;
 mod program;
 mod solver;

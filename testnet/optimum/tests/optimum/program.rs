@@ -12,10 +12,6 @@ use clarabel::{
 };
 use opus_model::money::{micro, value};
 use opus_optimum::allocate::Market;
-use rand::SeedableRng;
-use rand_xoshiro::Xoshiro256PlusPlus as Rng;
-
-use crate::instance::{change, instance};
 
 /// A sparse constraint matrix, its right-hand side, and the costs to minimise.
 #[derive(Default)]
@@ -52,8 +48,8 @@ impl Program {
 }
 
 /// The maximum utility of a market without floors, by an interior point method with a relative
-/// error near 1e-8.
-fn optimum(market: &Market) -> f64 {
+/// error near 1e-8. Each region may use its `nearest` cells.
+pub(crate) fn optimum(market: &Market, nearest: usize) -> f64 {
     let instance = market.instance();
     let cells = instance.cells.len();
     let pairs: Vec<(usize, usize)> = (0..instance.regions.len())
@@ -78,7 +74,9 @@ fn optimum(market: &Market) -> f64 {
             ranges.push((used, Some(1.0)));
         }
         let delay = |&cell: &usize| instance.delay_ms[region * cells + cell];
-        for cell in (0..cells).filter(|cell| delay(cell).is_finite()) {
+        let mut order: Vec<usize> = (0..cells).filter(|cell| delay(cell).is_finite()).collect();
+        order.sort_by(|a, b| delay(a).total_cmp(&delay(b)));
+        for &cell in order.iter().take(nearest) {
             let cost = instance
                 .delay_cost(app, region, cell)
                 .expect("it is finite");
@@ -116,21 +114,4 @@ fn solve(program: Program, equal: usize) -> f64 {
     let mut solver = solver.expect("the program is well formed");
     solver.solve();
     -solver.solution.obj_val
-}
-
-#[test]
-fn utility_matches_linear_program_after_each_change() {
-    for size in [(3, 4, 1.0), (12, 5, 1.0), (30, 8, 0.5)] {
-        let mut market = Market::new(instance(size)).expect("the instance is valid");
-        let mut rng = Rng::seed_from_u64(1);
-        for step in 0..3 {
-            market.solve();
-            let (ours, best) = (value(market.utility()), optimum(&market));
-            assert!(
-                (ours / best - 1.0).abs() < 1e-6,
-                "{size:?}, {step}: {ours}, {best}"
-            );
-            change(&mut market, &mut rng);
-        }
-    }
 }

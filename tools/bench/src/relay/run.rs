@@ -47,7 +47,11 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
 
 async fn measure(options: &Options) -> anyhow::Result<Report> {
     let mut sides = vec![Side::Opus];
-    for &side in &options.beside {
+    let beside = match &options.beside[..] {
+        [] => Side::BUILT,
+        some => some,
+    };
+    for &side in beside {
         if !sides.contains(&side) {
             sides.push(side);
         }
@@ -116,6 +120,10 @@ async fn start(side: Side, relays: usize, certs: &Path) -> anyhow::Result<Line> 
     let line = match side {
         Side::Opus => opus::start(relays).await,
         Side::Nats => nats::start(relays, certs).await,
+        #[cfg(feature = "gossipsub")]
+        Side::Gossipsub => super::gossipsub::start(relays).await,
+        #[cfg(feature = "zenoh")]
+        Side::Zenoh => super::zenoh::start(relays, certs).await,
     }?;
     drive::wait_until_it_flows(&line).await?;
     Ok(line)
