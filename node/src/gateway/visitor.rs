@@ -226,20 +226,23 @@ async fn forward(
     body: DrainedBody,
 ) -> io::Result<Response<Incoming>> {
     let is_safe = matches!(head.method, Method::GET | Method::HEAD) && body.is_end_stream();
-    for _ in (1..ATTEMPTS_MAX).filter(|_| is_safe) {
-        let request = Request::from_parts(head.clone(), full(""));
-        match attempts.send(request, Some(Duration::MAX)).await {
-            // A malformed response shows that the request has run.
-            Err(error)
-                if !matches!(
-                    error.kind(),
-                    ErrorKind::NotConnected | ErrorKind::InvalidData
-                ) => {}
-            result => return result,
+    if is_safe {
+        for _ in 1..ATTEMPTS_MAX {
+            let request = Request::from_parts(head.clone(), full(""));
+            match attempts.send(request, Some(Duration::MAX)).await {
+                Err(error) if is_worth_repeating(error.kind()) => {}
+                result => return result,
+            }
         }
     }
+
     let body = body.map_err(io::Error::other).boxed_unsync();
     attempts.send(Request::from_parts(head, body), None).await
+}
+
+/// Not if no replica can be reached, or if a malformed response shows that the request has run.
+fn is_worth_repeating(failure: ErrorKind) -> bool {
+    !matches!(failure, ErrorKind::NotConnected | ErrorKind::InvalidData)
 }
 
 /// Returns the requested host, and leaves it in `Host` alone. `None`: the request is malformed.
@@ -284,4 +287,27 @@ fn filter_headers(headers: &mut HeaderMap, prefixes: &[&str]) -> bool {
 
 fn page(status: StatusCode, text: &str) -> Response<Body> {
     plain(status, &format!("{status}\n\n{text}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_needs_one_host_and_its_target_overrides_the_header() {
+        let host_of = |target: &str, hosts: &[&str]| {
+            let mut request = Request::get(target);
+            for &host in hosts {
+                request = request.header(HOST, host);
+            }
+            let (mut head, ()) = request.body(()).unwrap().into_parts();
+            take_authority(&mut head)
+        };
+
+        assert_eq!(host_of("/", &["a.test"]).unwrap(), "a.test");
+        assert_eq!(host_of("http://b.test/", &["a.test"]).unwrap(), "b.test");
+        for hosts in [&[][..], &["a.test", "b.test"], &["user@a.test"]] {
+            assert_eq!(host_of("/", hosts), None, "{hosts:?}");
+        }
+    }
 }

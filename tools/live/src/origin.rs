@@ -22,7 +22,7 @@ use opus_ipc::{
 use reqwest::Url;
 use tokio::{net::TcpListener, sync::watch, time::Instant};
 
-use self::ration::{Demand, Ration, Referral};
+use self::ration::{Demand, Ration, RationCause, Referral};
 use crate::{
     failure::Failure,
     fetch::{RELAY_HEADER, ROUTE_HEADER, WAIT_HEADER},
@@ -189,7 +189,10 @@ impl OriginServer {
                         .ration()
                         .list_for(now, ip, object.data.len())
                         .then_some(())
-                        .ok_or(Referral(None)),
+                        .ok_or(Referral {
+                            cause: RationCause::NoCredit,
+                            relay: None,
+                        }),
                 };
                 tracing::debug!(name, file, ?demand, ?granted, "a relay requested a segment");
                 granted.map_or_else(refer, |()| {
@@ -287,7 +290,7 @@ fn route_of(request: &Request) -> Option<String> {
     tunnel::is_route(route).then(|| route.to_owned())
 }
 
-fn refer(Referral(relay): Referral) -> Response {
+fn refer(Referral { relay, .. }: Referral) -> Response {
     let mut response = reply::unavailable(RATIONED);
     if let Some(relay) = relay.and_then(|relay| HeaderValue::try_from(relay).ok()) {
         response.headers_mut().insert(RELAY_HEADER, relay);

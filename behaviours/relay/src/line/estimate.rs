@@ -17,7 +17,8 @@ use std::time::Duration;
 use opus_core::Time;
 
 /// Shortest and longest sample of lasting traffic.
-const SAMPLE_TIME: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(4));
+const SAMPLE_TIME_MIN: Duration = Duration::from_secs(1);
+const SAMPLE_TIME_MAX: Duration = Duration::from_secs(4);
 /// Reports per link that a sample needs, because each acknowledges whole frames.
 const REPORTS_MIN: u32 = 5;
 /// Smallest burst that gives a sample. Modems let about an eighth of this pass at any rate.
@@ -98,10 +99,8 @@ pub(super) struct Estimator {
     /// All acknowledged bytes.
     acked: u64,
     other: OtherRate,
-    /// Loose samples in a row that lay far below the estimate, and the best of them.
-    low_samples: (u8, u64),
-    /// The estimate before it fell without certain evidence, and the end of that memory.
-    earlier_rate: (u64, Time),
+    low_samples: LowSamples,
+    earlier: EarlierRate,
     /// Whether the last report found a backlog, or other traffic reaches the pace.
     has_demand: bool,
     /// The rate of the last sample, if the line was full.
@@ -111,6 +110,20 @@ pub(super) struct Estimator {
     confirmed_until: Time,
     full_until: Time,
     cut_at: Option<Time>,
+}
+
+/// Loose samples in a row that lay far below the estimate.
+#[derive(Debug, Default)]
+struct LowSamples {
+    count: u8,
+    best_rate: u64,
+}
+
+/// The estimate before it fell without certain evidence.
+#[derive(Debug, Default)]
+struct EarlierRate {
+    rate: u64,
+    kept_until: Time,
 }
 
 /// The rate of the traffic without reports.
@@ -128,7 +141,8 @@ struct RateSample {
     /// Whether nothing was in flight at its start.
     is_burst: bool,
     /// Bytes and duration of the sample that this one continues.
-    previous: (u64, Duration),
+    previous_bytes: u64,
+    previous_time: Duration,
     bytes: u64,
     reports: u32,
     backlogged: u32,
@@ -138,7 +152,8 @@ struct RateSample {
     idle: Duration,
     idle_since: Option<Time>,
     /// Sum of the paces, and the number of reports that had one.
-    paces: (u64, u64),
+    pace_sum: u64,
+    paced_reports: u64,
     is_limited: bool,
 }
 
@@ -175,8 +190,8 @@ impl Estimator {
     /// The rate at which single packets probably leave. Another user's upload lowers the estimate,
     /// and must not make its own queue look like a few slow packets.
     pub(super) fn packet_rate(&self, now: Time) -> u64 {
-        let (rate, until) = self.earlier_rate;
-        let earlier = if now < until { rate } else { 0 };
+        let EarlierRate { rate, kept_until } = self.earlier;
+        let earlier = if now < kept_until { rate } else { 0 };
         self.estimate.bytes_per_s.max(earlier)
     }
 
@@ -192,8 +207,8 @@ impl Estimator {
     pub(super) fn recent_rate(&self, now: Time) -> u64 {
         let elapsed = self.sample.since.map(|since| now - since);
         let running = elapsed
-            .filter(|it| *it >= PAUSE)
-            .map(|it| rate(self.sample.bytes, it));
+            .filter(|time| *time >= PAUSE)
+            .map(|time| rate(self.sample.bytes, time));
         self.latest.max(running.unwrap_or(0))
     }
 
@@ -209,11 +224,11 @@ impl Estimator {
 
     pub(super) fn doubt(&mut self, now: Time) {
         // An old sample may come from much lighter traffic.
-        if self.latest > 0 && now - self.latest_at <= SAMPLE_TIME.1 {
+        if self.latest > 0 && now - self.latest_at <= SAMPLE_TIME_MAX {
             // A line that has just shrunk delays the reports that would end the running sample.
             let elapsed = self.sample.since.map(|since| now - since);
-            let overdue = elapsed.filter(|it| *it >= SAMPLE_TIME.0 && self.sample.bytes > 0);
-            let running = overdue.map_or(u64::MAX, |it| rate(self.sample.bytes, it));
+            let overdue = elapsed.filter(|time| *time >= SAMPLE_TIME_MIN && self.sample.bytes > 0);
+            let running = overdue.map_or(u64::MAX, |time| rate(self.sample.bytes, time));
             self.measure(now, self.latest.min(running));
         }
     }
@@ -235,12 +250,14 @@ impl Estimator {
         self.other.latest = seen.other_rate;
         self.has_demand = seen.has_backlog;
         self.drained_at = drained.map(|_| now);
+
         let sample = &mut self.sample;
         let elapsed = now - *sample.since.get_or_insert(now);
         sample.add(now, &seen);
+
         let needed = REPORTS_MIN.saturating_mul(u32::try_from(seen.links).unwrap_or(u32::MAX));
         let is_long =
-            elapsed >= SAMPLE_TIME.0 && (sample.reports >= needed || elapsed >= SAMPLE_TIME.1);
+            elapsed >= SAMPLE_TIME_MIN && (sample.reports >= needed || elapsed >= SAMPLE_TIME_MAX);
         let time = match drained {
             // The last report took a round trip in which the line was idle.
             Some(round_trip) if sample.is_burst && sample.bytes >= BURST_BYTES_MIN => {
@@ -249,26 +266,34 @@ impl Estimator {
             _ if is_long => elapsed,
             _ => return,
         };
+
         let sample = std::mem::take(sample);
         if drained.is_none() {
             self.sample.since = Some(now);
-            self.sample.previous = (sample.bytes, time);
+            self.sample.previous_bytes = sample.bytes;
+            self.sample.previous_time = time;
         }
+
         let evidence = self.judge(now, &sample, time, &seen);
         let mut carried = rate(sample.bytes, time) + seen.other_rate;
         if carried < COARSE_RATE && sample.backlogged * 4 >= sample.reports {
             // A backlog delays reports into the next sample. Only the mean of both proves a rise.
-            let mean = rate(sample.previous.0 + sample.bytes, sample.previous.1 + time);
+            let mean = rate(
+                sample.previous_bytes + sample.bytes,
+                sample.previous_time + time,
+            );
             carried = carried.min(self.estimate.bytes_per_s.max(mean + seen.other_rate));
         }
+
         if evidence == Evidence::LowerBound {
             self.conclude(now, carried, evidence);
         } else if evidence < Evidence::Certain || sample.is_burst || sample.idle > time / 10 {
             self.conclude_loosely(now, carried, evidence);
         } else {
-            self.low_samples = (0, 0);
+            self.low_samples = LowSamples::default();
             self.conclude(now, carried, evidence);
         }
+
         let is_held_back = evidence > Evidence::LowerBound || sample.is_congested();
         if is_long && sample.is_backlogged() && is_held_back {
             self.full_until = now + FULL_FOR;
@@ -281,17 +306,19 @@ impl Estimator {
         let is_running = self
             .sample
             .since
-            .is_some_and(|at| now - at < 2 * SAMPLE_TIME.0);
+            .is_some_and(|at| now - at < 2 * SAMPLE_TIME_MIN);
         if is_running && self.sample.bytes >= seen.other_rate / 4 {
             return;
         }
+
         let pace = seen.pace.unwrap_or(u64::MAX / 4);
         self.has_demand = seen.other_rate >= pace / 4 * 3;
         if !seen.is_congested {
             self.other.calm = seen.other_rate;
-        } else if now - self.latest_at > SAMPLE_TIME.1 {
+        } else if now - self.latest_at > SAMPLE_TIME_MAX {
             self.other.calm = 0;
         }
+
         // Nothing shows whether this traffic waits. A queue is its own only if both rose together.
         let has_risen = seen.other_rate >= LINE_MIN.max(self.other.calm / 4 * 5);
         let is_unpaced = seen.pace.is_none() || seen.other_rate > 2 * pace;
@@ -312,12 +339,13 @@ impl Estimator {
     ) -> Evidence {
         let total = rate(sample.bytes, time) + seen.other_rate;
         let surely = rate(sample.bytes.saturating_sub(FRAME_BYTES), time);
-        let pace = sample.paces.0.checked_div(sample.paces.1);
+        let pace = sample.pace_sum.checked_div(sample.paced_reports);
         let is_paced = pace.is_some_and(|pace| total >= pace / 10 * 7 && surely <= pace / 10 * 13);
         let has_cut = self.cut_at.is_some_and(|at| now - at <= CUT_MEMORY);
         // Another user of the line would keep its queue standing, and take much of its rate.
         let is_alone = sample.congested * 5 <= sample.reports * 2
             || total >= self.estimate.bytes_per_s / 5 * 4;
+
         // A pause brings no reports, so their counts do not show it.
         if !sample.is_backlogged() || sample.idle > time / 4 {
             Evidence::LowerBound
@@ -329,7 +357,9 @@ impl Estimator {
             Evidence::Certain
         } else if sample.is_congested() {
             Evidence::Confirmed
-        } else if sample.shared * 2 >= sample.reports && !sample.is_limited && time >= SAMPLE_TIME.0
+        } else if sample.shared * 2 >= sample.reports
+            && !sample.is_limited
+            && time >= SAMPLE_TIME_MIN
         {
             Evidence::Unconfirmed
         } else {
@@ -341,17 +371,23 @@ impl Estimator {
     /// were on their way, or after a cut of the pace.
     fn conclude_loosely(&mut self, now: Time, rate: u64, evidence: Evidence) {
         let known = self.estimate.bytes_per_s;
-        let (count, best) = std::mem::take(&mut self.low_samples);
+        let LowSamples { count, best_rate } = std::mem::take(&mut self.low_samples);
         if rate >= known / 8 * 7 {
             self.conclude(now, rate.max(known), evidence);
         } else if rate < known / 2 {
-            self.earlier_rate = (self.packet_rate(now), now + CONFIRMED_FOR);
+            self.earlier = EarlierRate {
+                rate: self.packet_rate(now),
+                kept_until: now + CONFIRMED_FOR,
+            };
             self.conclude(now, rate, evidence);
         } else if count + 1 < LOW_SAMPLES_MIN {
-            self.low_samples = (count + 1, best.max(rate));
+            self.low_samples = LowSamples {
+                count: count + 1,
+                best_rate: best_rate.max(rate),
+            };
         } else {
             self.full_rate = Some(rate);
-            self.conclude(now, best.max(rate), evidence);
+            self.conclude(now, best_rate.max(rate), evidence);
         }
     }
 
@@ -359,8 +395,9 @@ impl Estimator {
         self.latest = rate;
         self.latest_at = now;
         if evidence == Evidence::Certain {
-            self.earlier_rate.0 = 0;
+            self.earlier.rate = 0;
         }
+
         let is_full = evidence > Evidence::LowerBound;
         let before = std::mem::replace(&mut self.full_rate, is_full.then_some(rate));
         // One sample may span the start of a queue, or a transport's slow start.
@@ -370,6 +407,7 @@ impl Estimator {
             (Evidence::LowerBound, _) | (_, None) => None,
             (_, Some(before)) => Some(rate.max(before)),
         };
+
         let is_trusted = evidence >= Evidence::Confirmed || self.confirmed_until <= now;
         if let Some(full_rate) = full_rate.filter(|_| is_trusted) {
             self.measure(now, full_rate);
@@ -409,7 +447,8 @@ impl RateSample {
         self.congested += u32::from(seen.is_congested);
         self.is_limited |= seen.is_limited;
         if let Some(pace) = seen.pace {
-            self.paces = (self.paces.0 + pace, self.paces.1 + 1);
+            self.pace_sum += pace;
+            self.paced_reports += 1;
         }
     }
 
@@ -426,4 +465,37 @@ impl RateSample {
 pub(super) fn rate(bytes: u64, time: Duration) -> u64 {
     let rate = u128::from(bytes) * 1_000_000 / time.as_micros().max(1_000);
     u64::try_from(rate).unwrap_or(u64::MAX).min(u32::MAX.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LINE: u64 = 1_000_000;
+
+    /// The estimator of a measured line after loose samples with these rates.
+    fn after_loose_samples(rates: &[u64]) -> Estimator {
+        let mut estimator = Estimator::restored(LineEstimate::stored(LINE, true, Duration::ZERO));
+        for &rate in rates {
+            estimator.conclude_loosely(Time::ZERO, rate, Evidence::Confirmed);
+        }
+        estimator
+    }
+
+    #[test]
+    fn four_low_samples_in_a_row_lower_the_estimate_to_their_best() {
+        let estimate = |rates: &[u64]| after_loose_samples(rates).estimate().bytes_per_s;
+
+        assert_eq!(estimate(&[600_000, 700_000, 600_000]), LINE);
+        assert_eq!(estimate(&[600_000, 700_000, LINE, 600_000, 600_000]), LINE);
+        assert_eq!(estimate(&[600_000, 700_000, 600_000, 600_000]), 700_000);
+    }
+
+    #[test]
+    fn packets_keep_their_rate_for_a_while_after_an_uncertain_fall() {
+        let estimator = after_loose_samples(&[200_000, 200_000]);
+
+        assert_eq!(estimator.packet_rate(Time::ZERO), LINE);
+        assert_eq!(estimator.packet_rate(Time::ZERO + CONFIRMED_FOR), 200_000);
+    }
 }

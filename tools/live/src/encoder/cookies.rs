@@ -6,24 +6,41 @@ use reqwest::Url;
 const COOKIES_MAX: usize = 50;
 const COOKIE_BYTES_MAX: usize = 4_096;
 
-/// Each cookie's scope (an origin and a path), name and value. The newest is first.
+/// The stored cookies. The newest is first.
 #[derive(Debug, Default)]
-pub(super) struct Cookies(Vec<[String; 3]>);
+pub(super) struct Cookies(Vec<Cookie>);
+
+#[derive(Debug)]
+struct Cookie {
+    /// An origin and a path, which ends with a slash.
+    scope: String,
+    name: String,
+    value: String,
+}
 
 impl Cookies {
     /// Stores the value of a `Set-Cookie` header from `url`.
     pub(super) fn set(&mut self, url: &Url, header: &str) {
-        let mut parts = header.split(';').filter_map(|it| it.trim().split_once('='));
-        let Some((name, value)) = parts.next().filter(|_| header.len() <= COOKIE_BYTES_MAX) else {
+        if header.len() > COOKIE_BYTES_MAX {
+            return;
+        }
+        let mut pairs = header
+            .split(';')
+            .filter_map(|part| part.trim().split_once('='));
+        let Some((name, value)) = pairs.next() else {
             return;
         };
-        let path = parts.find(|it| it.0.eq_ignore_ascii_case("path") && it.1.starts_with('/'));
+
+        let path =
+            pairs.find(|(key, path)| key.eq_ignore_ascii_case("path") && path.starts_with('/'));
         let (directory, _) = url.path().rsplit_once('/').unwrap_or_default();
-        let scope = scope(url, path.map_or(directory, |it| it.1));
-        self.0.retain(|it| it[0] != scope || it[1] != name);
-        self.0.truncate(COOKIES_MAX - 1);
+        let scope = scope(url, path.map_or(directory, |(_, path)| path));
+
+        self.0.retain(|old| old.scope != scope || old.name != name);
         if !value.is_empty() {
-            self.0.insert(0, [scope, name.to_owned(), value.to_owned()]);
+            let (name, value) = (name.to_owned(), value.to_owned());
+            self.0.insert(0, Cookie { scope, name, value });
+            self.0.truncate(COOKIES_MAX);
         }
     }
 
@@ -33,8 +50,10 @@ impl Cookies {
         let cookies = self
             .0
             .iter()
-            .filter(|[scope, ..]| target.starts_with(scope));
-        let pairs: Vec<_> = cookies.map(|it| it[1..].join("=")).collect();
+            .filter(|cookie| target.starts_with(&cookie.scope));
+        let pairs: Vec<_> = cookies
+            .map(|cookie| format!("{}={}", cookie.name, cookie.value))
+            .collect();
         (!pairs.is_empty()).then(|| pairs.join("; "))
     }
 }
@@ -42,4 +61,39 @@ impl Cookies {
 fn scope(url: &Url, path: &str) -> String {
     let origin = url.origin().ascii_serialization();
     format!("{origin}{}/", path.trim_end_matches('/'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cookie_returns_only_within_its_origin_and_path() {
+        let url = Url::parse("http://studio.test/hls/hi.m3u8").unwrap();
+        let mut cookies = Cookies::default();
+        for header in ["near=old", "near=1", "wide=2; Path=/", "gone=3", "gone="] {
+            cookies.set(&url, header);
+        }
+
+        let header = |target| cookies.header(&url.join(target).unwrap());
+        assert_eq!(header("1.ts").unwrap(), "wide=2; near=1");
+        assert_eq!(header("/hls2/1.ts").unwrap(), "wide=2");
+        assert_eq!(header("http://studio.test:81/hls/1.ts"), None);
+    }
+
+    #[test]
+    fn number_and_size_of_cookies_are_bounded() {
+        let url = Url::parse("http://studio.test/").unwrap();
+        let mut cookies = Cookies::default();
+        for number in 0..=COOKIES_MAX {
+            cookies.set(&url, &format!("c{number}=1"));
+        }
+        cookies.set(&url, &format!("long={}", "x".repeat(COOKIE_BYTES_MAX)));
+
+        let header = cookies.header(&url).unwrap();
+        assert!(
+            header.starts_with("c50=1;") && header.ends_with("; c1=1"),
+            "{header}"
+        );
+    }
 }

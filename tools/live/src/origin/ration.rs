@@ -74,9 +74,28 @@ pub(super) struct Demand {
     pub(super) relay: Option<String>,
 }
 
-/// A refused request, with the relay that got the segment.
+/// A refused request.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Referral(pub(super) Option<String>);
+pub(super) struct Referral {
+    pub(super) cause: RationCause,
+    /// Another relay that got the segment.
+    pub(super) relay: Option<String>,
+}
+
+/// Why a request is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RationCause {
+    /// The source's line seems full.
+    Braked,
+    /// This relay was slow to pass a segment on, and lets the others ask first.
+    Yields,
+    /// The budget is used up.
+    NoCredit,
+    /// Another relay still has time to pass the segment on.
+    Handover,
+    /// Another relay is fetching old segments.
+    OtherTurn,
+}
 
 #[derive(Debug)]
 pub(super) struct Ration {
@@ -169,17 +188,22 @@ impl Ration {
             && (self.slow.as_ref()).is_some_and(|(it, _)| demand.relay.as_ref() == Some(it));
         // A relay that lacks what others have says nothing about this line.
         let is_braked = is_first && !self.brake.allows(now, demand.sent, demand.stream_time);
-        if is_braked
-            || yields
-            || (self.credit < needed && !is_free)
-            || (grant.is_some_and(is_recent) && !is_free)
-            || turn.is_some()
-        {
-            let holder = grant.or(turn).and_then(|it| it.demand.relay.clone());
-            return Err(Referral(
-                holder.filter(|it| Some(it) != demand.relay.as_ref()),
-            ));
+
+        let causes = [
+            is_braked.then_some(RationCause::Braked),
+            yields.then_some(RationCause::Yields),
+            (self.credit < needed && !is_free).then_some(RationCause::NoCredit),
+            (grant.is_some_and(is_recent) && !is_free).then_some(RationCause::Handover),
+            turn.map(|_| RationCause::OtherTurn),
+        ];
+        if let Some(cause) = causes.into_iter().flatten().next() {
+            let holder = grant
+                .or(turn)
+                .and_then(|handout| handout.demand.relay.clone());
+            let relay = holder.filter(|holder| Some(holder) != demand.relay.as_ref());
+            return Err(Referral { cause, relay });
         }
+
         if let Some(relay) = stuck {
             self.slow = Some((relay, now + YIELD_TIME));
         }
@@ -189,6 +213,12 @@ impl Ration {
         } else {
             self.credit -= cost;
         }
+        self.remember(now, demand, earlier);
+        Ok(())
+    }
+
+    /// Records a copy that goes out, in place of the segment's `earlier` record.
+    fn remember(&mut self, now: Instant, demand: Demand, earlier: Option<usize>) {
         let earlier = earlier.and_then(|index| self.grants.remove(index));
         let copies = earlier.map_or(1, |it| it.copies.saturating_add(1));
         if self.grants.len() >= GRANTS_MAX {
@@ -199,7 +229,6 @@ impl Ration {
             at: now,
             copies,
         });
-        Ok(())
     }
 
     /// Decides whether a list or an initialization segment goes to `ip`, and charges it.
@@ -303,7 +332,10 @@ mod tests {
         let mut ration = Ration::new(now);
         ration.record(now, 10 * BYTES, 10 * BYTES);
         assert_eq!(ration.segment(now, demand(7, true, 1)), Ok(()));
-        let referral = Referral(Some("http://relay1".to_owned()));
+        let referral = Referral {
+            cause: RationCause::Handover,
+            relay: Some("http://relay1".to_owned()),
+        };
         assert_eq!(ration.segment(now, demand(7, true, 2)), Err(referral));
         assert_eq!(
             ration.segment(now + HANDOVER_TIME, demand(7, true, 2)),
@@ -368,6 +400,19 @@ mod tests {
         assert!((0..150).all(|number| ration.segment(now, only(number)).is_ok()));
         assert!(ration.segment(now + HANDOVER_TIME, only(0)).is_err());
         assert!(ration.list(now, 1_000));
+    }
+
+    #[test]
+    fn old_segments_need_credit_and_go_to_one_relay_at_a_time() {
+        let now = Instant::now();
+        let mut ration = Ration::new(now);
+        let refusal = ration.segment(now, demand(1, false, 1)).unwrap_err();
+        assert_eq!(refusal.cause, RationCause::NoCredit);
+
+        ration.record(now, 10 * BYTES, 10 * BYTES);
+        ration.segment(now, demand(1, false, 1)).unwrap();
+        let refusal = ration.segment(now, demand(2, false, 2)).unwrap_err();
+        assert_eq!(refusal.cause, RationCause::OtherTurn);
     }
 
     #[test]
