@@ -21,10 +21,17 @@ pub const NODES_MAX: usize = 1 << 24;
 pub const REGIONS: usize = 24;
 /// Side of the square, one way. It gives intercontinental delays of up to 130 ms.
 pub const SIDE_MS: f64 = 80.0;
-/// Standard deviation of a node's offset from its centre, per axis.
-const SIGMA_MS: f64 = 6.0;
-/// Minimum and maximum one-way access delay, sampled uniformly.
-const ACCESS_MS: (f64, f64) = (1.0, 10.0);
+
+/// The distances of a topology, one way. All must be far below a minute.
+#[derive(Clone, Copy, Debug)]
+pub struct RegionParameters {
+    /// Side of the square.
+    pub side_ms: f64,
+    /// Standard deviation of a node's offset from its centre, per axis.
+    pub sigma_ms: f64,
+    /// Minimum and maximum access delay, sampled uniformly.
+    pub access_ms: (f64, f64),
+}
 
 /// The number of nodes is out of range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -72,11 +79,25 @@ impl Regions {
     /// Generates `nodes` nodes. A node's position depends only on the seed and its index, so a
     /// larger network extends a smaller one. Errors: [`BadRegions`].
     pub fn new(nodes: usize, seed: Seed) -> Result<Self, BadRegions> {
+        let world = RegionParameters {
+            side_ms: SIDE_MS,
+            sigma_ms: 6.0,
+            access_ms: (1.0, 10.0),
+        };
+        Self::with_parameters(&world, nodes, seed)
+    }
+
+    /// Like [`Self::new`], with other distances.
+    pub fn with_parameters(
+        parameters: &RegionParameters,
+        nodes: usize,
+        seed: Seed,
+    ) -> Result<Self, BadRegions> {
         if !(2..=NODES_MAX).contains(&nodes) {
             return Err(BadRegions(nodes));
         }
         let mut rng = seed.derive("centres", 0).rng();
-        let mut along = || micros(SIDE_MS * rng.random::<f64>());
+        let mut along = || micros(parameters.side_ms * rng.random::<f64>());
         let centres: Vec<Point> = (0..REGIONS)
             .map(|_| Point {
                 x_us: along(),
@@ -84,7 +105,7 @@ impl Regions {
             })
             .collect();
         let mut rng = seed.derive("places", 0).rng();
-        let nodes = (0..nodes).map(|_| node(&centres, &mut rng));
+        let nodes = (0..nodes).map(|_| node(parameters, &centres, &mut rng));
         Ok(Self {
             nodes: nodes.collect(),
             centres,
@@ -142,12 +163,12 @@ impl Regions {
     }
 }
 
-fn node(centres: &[Point], rng: &mut Rng) -> PlacedNode {
+fn node(parameters: &RegionParameters, centres: &[Point], rng: &mut Rng) -> PlacedNode {
     let region = rng.random_range(0..centres.len());
     let centre = centres[region];
-    let x_us = centre.x_us + scatter(rng);
-    let y_us = centre.y_us + scatter(rng);
-    let (min, max) = ACCESS_MS;
+    let x_us = centre.x_us + scatter(parameters.sigma_ms, rng);
+    let y_us = centre.y_us + scatter(parameters.sigma_ms, rng);
+    let (min, max) = parameters.access_ms;
     let access = micros(min + (max - min) * rng.random::<f64>());
     PlacedNode {
         place: Point { x_us, y_us },
@@ -157,9 +178,9 @@ fn node(centres: &[Point], rng: &mut Rng) -> PlacedNode {
 }
 
 /// Twelve uniform draws have variance 1 and mean 6.
-fn scatter(rng: &mut Rng) -> i32 {
+fn scatter(sigma_ms: f64, rng: &mut Rng) -> i32 {
     let sum: f64 = (0..12).map(|_| rng.random::<f64>()).sum();
-    micros(SIGMA_MS * (sum - 6.0))
+    micros(sigma_ms * (sum - 6.0))
 }
 
 #[expect(

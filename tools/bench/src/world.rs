@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use opus_core::{Seed, Time};
-use opus_net::{Conditions, Network, RegionParameters, Regions, Topology};
+use opus_net::{Conditions, Network, Regions, Topology, regions::RegionParameters};
 use rand::{RngExt, seq::SliceRandom};
 
 /// Maximum nodes per run. Foca and chitchat need memory quadratic in this number.
@@ -36,7 +36,7 @@ impl World {
             return None;
         }
         let seed = Seed::new(seed);
-        let regions = Regions::new(&places(), nodes, seed.derive("regions", 0)).ok()?;
+        let regions = Regions::with_parameters(&places(), nodes, seed.derive("regions", 0)).ok()?;
         Some(Self {
             nodes,
             loss: LOSS,
@@ -104,7 +104,6 @@ pub fn node_of(key: &[u8; 32]) -> usize {
 /// 20 to 80 ms one way: two lines of 10 to 14 ms, and up to some 42 ms between two places.
 const fn places() -> RegionParameters {
     RegionParameters {
-        regions: 24,
         side_ms: 26.0,
         sigma_ms: 1.0,
         access_ms: (10.0, 14.0),

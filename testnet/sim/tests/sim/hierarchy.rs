@@ -101,7 +101,7 @@ impl Testbed {
     }
 
     fn census(&self) -> Census {
-        Hierarchy::of(&self.driver).census(&self.driver, SIZE_MIN)
+        Hierarchy::of(&self.driver).census(&self.driver)
     }
 
     /// Runs until one tree covers all live nodes and lists no crashed node.
@@ -109,7 +109,7 @@ impl Testbed {
         for _ in 0..seconds {
             self.run(1);
             let hierarchy = Hierarchy::of(&self.driver);
-            let census = hierarchy.census(&self.driver, SIZE_MIN);
+            let census = hierarchy.census(&self.driver);
             let whole = census.covered == census.alive && census.dead_members == 0;
             if whole && hierarchy.roots == 1 {
                 return;
@@ -129,7 +129,8 @@ fn six_hundred_nodes_form_one_tree_within_bounds() {
     for _ in 0..60 {
         world.run(1);
         let census = world.census();
-        if census.wrong_size == 0 && census.covered == NODES {
+        let misfits = Hierarchy::of(&world.driver).misfits(SIZE_MIN);
+        if misfits.is_empty() && census.covered == NODES {
             assert_eq!(census.height, 3, "{census:?}");
             return;
         }

@@ -8,7 +8,6 @@ use std::{
 use serde::Serialize;
 
 use super::Side;
-use crate::report::line;
 
 /// The results of one line with one payload size.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]

@@ -18,14 +18,14 @@ async fn is_source_open(start: &str) -> bool {
         .started()
         .await;
 
-    let live = |words: &str| {
+    let team = |words: &str| {
         let mut command = network.command(OPUS_LIVE.as_ref(), &format!("{words} --key owner.key"));
         network.spawn("live", command.env("OPUS_SOCKET", "n/s"))
     };
-    let mut source = live(&format!("start hall1 --from {}", encoder.url));
+    let mut source = team(&format!("start hall1 --from {}", encoder.url));
     source.prints("hall1 is on the air").await;
     // This command reaches the same server through a tunnel.
-    live("title hall1 Keynote").succeeds().await;
+    team("title hall1 Keynote").succeeds().await;
 
     let table = printed(&bench.tool("ss", "-Hlntup").output().await.unwrap());
     let sockets: Vec<_> = table

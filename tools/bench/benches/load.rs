@@ -1,7 +1,7 @@
 //! Benchmarks the driver under a dicast-like load and prints events per second, wall time and
 //! memory.
 //!
-//! `cargo bench -p opus-sim --bench load -- NODES VIRTUAL_SECONDS [SEED]`
+//! `cargo bench -p opus-bench --bench load -- NODES VIRTUAL_SECONDS [SEED]`
 //!
 //! The hosts run a toy workload on a fixed tree with 20 children per node. Each node sends a
 //! heartbeat to its parent every second and to its children every 5 s. Every 30 s it dials a random
@@ -12,7 +12,7 @@ use std::{collections::VecDeque, env, fs, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{Deadline, Input, Lane, Malformed, NodeId, Output, Rng, Seed, Time};
-use opus_net::{Conditions, Network, RegionParameters, Regions, Topology};
+use opus_net::{Conditions, Network, Regions, Topology};
 use opus_sim::{
     Driver, DriverOptions, Transport,
     driver::id_of,
@@ -225,11 +225,7 @@ fn main() {
     let seconds = number(1, 60);
     let seed = Seed::new(number(2, 1));
     let started = std::time::Instant::now();
-    let regions = Regions::new(
-        &RegionParameters::default(),
-        nodes,
-        seed.derive("regions", 0),
-    );
+    let regions = Regions::new(nodes, seed.derive("regions", 0));
     let topology = Topology::from(regions.expect("the default fits 2 to 2^24 nodes"));
     let conditions = Conditions {
         jitter: 0.1,
@@ -271,8 +267,8 @@ fn main() {
         status_kib("VmHWM:")
     );
     println!(
-        "bytes/s a node: sent {:.1}, received {:.1}, worst {:.0}; seen {received}",
-        usage.sent_mean, usage.received_mean, usage.worst
+        "bytes/s a node: sent {:.1}, worst {:.0}; seen {received}",
+        usage.sent_mean, usage.worst
     );
     println!("trace {}", driver.trace.hash());
 }
