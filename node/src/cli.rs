@@ -23,6 +23,7 @@ mod exit;
 mod find;
 mod forward;
 mod gateway;
+mod help;
 mod hosted;
 mod identify;
 mod invite;
@@ -87,12 +88,14 @@ pub fn main() -> ExitCode {
     {
         catch_hangups();
     }
-    let words = std::env::args_os().map(accept_pasted);
-    let matches = accept_pasted_names(Cli::command()).try_get_matches_from(words);
-    let cli = match matches.and_then(|it| Cli::from_arg_matches(&it)) {
+
+    // clap reports a request for help as an error, so a valid command never renders the groups.
+    let parsed = parse(Cli::command()).or_else(|_| parse(help::group_commands(Cli::command())));
+    let cli = match parsed {
         Ok(cli) => cli,
         Err(error) => return report_parse_error(&error),
     };
+
     let mut output = Output::new(cli.global.json, Box::new(std::io::stdout()));
     let done = dispatch(&cli, &mut output).and_then(|exit| {
         output.flush()?;
@@ -108,6 +111,13 @@ pub fn main() -> ExitCode {
     };
     flush_log();
     code
+}
+
+/// Parses the arguments of this process.
+fn parse(program: clap::Command) -> Result<Cli, clap::Error> {
+    let words = std::env::args_os().map(accept_pasted);
+    let matches = accept_pasted_names(program).try_get_matches_from(words)?;
+    Cli::from_arg_matches(&matches)
 }
 
 /// Cleans each argument that names an application, since opus-ipc accepts only exact names.

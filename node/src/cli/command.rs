@@ -13,6 +13,7 @@ use super::{
     create::CreateArgs,
     forward::ForwardArgs,
     gateway::GatewayArgs,
+    help::COLUMNS_MAX,
     invite::{InviteArgs, JoinArgs},
     limit::LimitArgs,
     market::MarketArgs,
@@ -30,7 +31,7 @@ use super::{
 
 /// The Opus node: a shared utility that hosts the overlays of many applications.
 #[derive(Debug, Parser)]
-#[command(name = "opus-node", version, about, max_term_width = 100)]
+#[command(name = "opus-node", version, about, max_term_width = COLUMNS_MAX)]
 #[command(
     after_help = "Exit codes: 0 ok, 1 failed, 2 usage, 3 no node, 4 denied, 5 unhealthy, \
                   6 timed out."
@@ -44,7 +45,7 @@ pub(super) struct Cli {
     pub(super) command: Command,
 }
 
-/// The subcommands of `opus-node`.
+/// The subcommands of `opus-node`. Each visible one needs a group in `help.rs`.
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
     /// Run a node in the foreground
