@@ -31,7 +31,8 @@ use super::{
 
 /// The Opus node: a shared utility that hosts the overlays of many applications.
 #[derive(Debug, Parser)]
-#[command(name = "opus-node", version, about, max_term_width = COLUMNS_MAX)]
+#[command(name = "opus-node", about, max_term_width = COLUMNS_MAX)]
+#[command(version = env!("VERSION_TEXT"))]
 #[command(
     after_help = "Exit codes: 0 ok, 1 failed, 2 usage, 3 no node, 4 denied, 5 unhealthy, \
                   6 timed out."

@@ -10,6 +10,13 @@ fn clap_definition_is_valid() {
 }
 
 #[test]
+fn version_is_the_second_word() {
+    let line = Cli::command().render_version();
+    let words: Vec<&str> = line.split_whitespace().take(2).collect();
+    assert_eq!(words, ["opus-node", env!("CARGO_PKG_VERSION")]);
+}
+
+#[test]
 fn accepts_command_lines_that_scripts_use() {
     for line in [
         "run --data-dir D --socket S --listen /ip4/127.0.0.1/tcp/0 \
