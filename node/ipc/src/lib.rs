@@ -19,6 +19,46 @@
 //! supported.
 //!
 //! The normative schema is `docs/ipc/opus-ipc-1.cddl`, and `docs/reference/ipc.md` explains it.
+//!
+//! # Example
+//!
+//! This program prints the frames of the deployed application `ticker` until its stream ends.
+//! `examples/publish.rs` is the sending side.
+//!
+//! ```no_run
+//! use std::path::PathBuf;
+//!
+//! use opus_ipc::{
+//!     client::Client,
+//!     message::{AppAttach, As, Frame},
+//! };
+//!
+//! #[tokio::main(flavor = "current_thread")]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     // The node was started with `opus-node run --socket node.sock`.
+//!     let client = Client::connect(&[PathBuf::from("node.sock")], "example").await?;
+//!     let sink = client
+//!         .attach(AppAttach {
+//!             app: "ticker".to_owned(),
+//!             role: As::Sink,
+//!             lease: None,
+//!             ports: None,
+//!             resume: None,
+//!         })
+//!         .await?;
+//!
+//!     // Receive flow 0 with up to 256 frames in flight.
+//!     let mut frames = sink.frames(Some(0), 256);
+//!     while let Some(frame) = frames.next().await {
+//!         let frame = frame?;
+//!         if frame.flags & Frame::LAST != 0 && frame.data.is_empty() {
+//!             break;
+//!         }
+//!         println!("{}", String::from_utf8_lossy(&frame.data));
+//!     }
+//!     Ok(())
+//! }
+//! ```
 
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
