@@ -19,7 +19,7 @@ pub use self::instance::InstanceState;
 use self::{
     instance::LoadedComponent, instances::Instances, memory::MemoryPools, outgoing::Services,
 };
-use crate::guest::{TABLE_MAX, start_ticker};
+use crate::engine::{TABLE_MAX, start_ticker};
 
 mod checksum;
 mod instance;

@@ -5,7 +5,7 @@
 //! client's own node is connected directly.
 //!
 //! The clients of one node share a session with each other node, which [`opus_tunnel`] describes.
-//! `legacy.rs` has version 1. At each node, `proxy.rs` copies between two *ends*: sockets,
+//! `compat.rs` has version 1. At each node, `proxy.rs` copies between two *ends*: sockets,
 //! channels of a tunnel, or connections of `tunnel.open`. Half-closes and resets pass through.
 //!
 //! # Security
@@ -21,6 +21,7 @@
 
 mod blocks;
 mod clients;
+mod compat;
 mod connect;
 mod datagrams;
 mod dial;
@@ -28,7 +29,6 @@ mod end;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod fuzz;
 mod hosts;
-mod legacy;
 mod mdns;
 mod muxer;
 mod packets;

@@ -11,7 +11,7 @@ use libp2p::Stream;
 use opus_core::NodeId;
 use opus_site::routes::{Replica, Target, Unreached};
 use opus_swarm::streams::DIRECT_WAIT;
-use opus_transport::traffic::{Counted, Payload, SendReason};
+use opus_transport::traffic::{Payload, SendReason};
 use opus_tunnel::{Budget, Via};
 use tokio::{
     sync::watch,
@@ -19,8 +19,8 @@ use tokio::{
 };
 
 use super::{
+    compat::LegacyTunnel,
     end::End,
-    legacy::{LegacyStream, LegacyTunnel},
     muxer::Muxer,
     sessions::{Sessions, supervise},
     substream,
@@ -110,23 +110,9 @@ impl OutboundTunnel {
                 let channel = muxer.open(target, client).await?;
                 Ok(Box::new(channel.counted(handle.traffic(), payload)))
             }
-            TunnelVersion::Legacy(_) if !is_first_tcp_port(replica, target) => {
-                Err(Unreached::NoPort)
-            }
-            TunnelVersion::Legacy(tunnel) => {
-                let (stream, permit) = tunnel.open(target.service).await?;
-                let stream = Counted::new(stream, handle.traffic(), Some(payload));
-                Ok(Box::new(LegacyStream::new(stream, Some(permit))))
-            }
+            TunnelVersion::Legacy(tunnel) => tunnel.reach(handle, replica, target, payload).await,
         }
     }
-}
-
-/// Whether `target` is the only port that version 1 reaches. A replica may keep it to itself.
-fn is_first_tcp_port(replica: &Replica, target: Target) -> bool {
-    let first = replica.ports.iter().find(|port| !port.udp);
-    let both = first.zip(target.port);
-    !target.is_udp && both.is_none_or(|(first, wanted)| first.port == wanted)
 }
 
 struct TunnelTask {

@@ -2,22 +2,21 @@
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
-use futures::{AsyncReadExt, AsyncWriteExt, FutureExt, StreamExt, stream::select};
+use futures::{AsyncReadExt, FutureExt, StreamExt, stream::select};
 use libp2p::Stream;
-use opus_core::{NodeId, OverlayId};
+use opus_core::NodeId;
 use opus_places::{Claimant, Door};
-use opus_site::routes::{Target, Unreached};
+use opus_site::routes::Unreached;
 use opus_swarm::streams::Inbound;
 use opus_transport::{
     task::spawn,
-    traffic::{Counted, Payload, SendReason},
+    traffic::{Payload, SendReason},
 };
 use opus_tunnel::{HEADER, Hello, Opened, Side, Slot, Via, unknown_session};
 use tokio::{sync::watch, task::AbortHandle, time::timeout};
 
 use super::{
-    ClientOrigin, Tunnels,
-    legacy::{self, ACCEPTED, LegacyStream, REFUSED},
+    ClientOrigin, Tunnels, compat,
     muxer::{Channel, Muxer},
     program,
     proxy::proxy,
@@ -25,8 +24,6 @@ use super::{
     substream,
 };
 
-/// Timeout for reading the service id of version 1.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the hello of version 3, which may wait behind a full line.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Substreams whose hello is awaited. Overflow: further ones wait in the swarm's queue.
@@ -117,7 +114,7 @@ async fn serve_older(tunnels: &Tunnels, first: Inbound, second: Inbound) {
     let mut open: BTreeMap<(NodeId, bool), InboundTunnel> = BTreeMap::new();
     while let Some(((peer, socket), is_legacy)) = inbound.next().await {
         let task = if is_legacy {
-            accept_legacy(tunnels.clone(), peer, socket).boxed()
+            compat::serve_tunnel(tunnels.clone(), peer, socket).boxed()
         } else {
             substream::run_alone(listener(tunnels.clone(), peer, None), socket).boxed()
         };
@@ -166,49 +163,4 @@ async fn serve_channel(
     let payload = Payload::own(target.service, SendReason::Attached, Some(peer));
     let mut client = channel.counted(tunnels.handle().traffic(), payload);
     proxy(&mut client, &mut *program, tunnels.clients(), || ()).await
-}
-
-async fn accept_legacy(tunnels: Tunnels, peer: NodeId, socket: Stream) {
-    let claimant = Claimant::new(Door::Node(peer), None);
-    let on_open = |stream| {
-        // Dropping the stream resets it, and its gateway tries another replica.
-        let Some(permit) = tunnels.try_admit(claimant) else {
-            return;
-        };
-        let tunnels = tunnels.clone();
-        spawn(async move {
-            if let Err(error) = permit.during(serve_stream(&tunnels, peer, stream)).await {
-                tracing::debug!(?peer, %error, "failed to serve a tunnel client");
-            }
-        });
-    };
-    legacy::accept(socket, on_open).await;
-}
-
-async fn serve_stream(
-    tunnels: &Tunnels,
-    peer: NodeId,
-    mut stream: yamux::Stream,
-) -> io::Result<()> {
-    let mut service = [0; 8];
-    timeout(HANDSHAKE_TIMEOUT, stream.read_exact(&mut service)).await??;
-    let service = OverlayId(u64::from_be_bytes(service));
-    let origin = ClientOrigin {
-        node: peer,
-        address: None,
-    };
-    match program::reach(tunnels.handle(), Target::first_of(service), origin).await {
-        Ok(mut program) => {
-            stream.write_all(&[ACCEPTED]).await?;
-            let payload = Payload::own(service, SendReason::Attached, Some(peer));
-            let stream = Counted::new(stream, tunnels.handle().traffic(), Some(payload));
-            let mut client = LegacyStream::new(stream, None);
-            proxy(&mut client, &mut *program, tunnels.clients(), || ()).await
-        }
-        Err(why) => {
-            stream.write_all(&[REFUSED]).await?;
-            stream.close().await?;
-            Err(io::Error::other(why))
-        }
-    }
 }

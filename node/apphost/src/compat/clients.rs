@@ -18,7 +18,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use crate::world::Input;
+use super::world::Input;
 
 /// Maximum concurrent clients. Overflow: further clients wait to be accepted.
 const CLIENTS_MAX: usize = 256;
@@ -34,7 +34,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Pending requests and counters of served ones. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Clients(Arc<ClientTable>);
+pub(super) struct Clients(Arc<ClientTable>);
 
 #[derive(Debug)]
 struct ClientTable {
@@ -50,7 +50,7 @@ struct ClientTable {
 
 impl Clients {
     /// Creates an empty set of clients with the latency target `in_time`.
-    pub fn new(in_time: Duration) -> Self {
+    pub(super) fn new(in_time: Duration) -> Self {
         Self(Arc::new(ClientTable {
             waiting: Mutex::default(),
             in_time,
@@ -61,7 +61,7 @@ impl Clients {
     }
 
     /// Replies to a request. Returns `false` if the request is no longer pending.
-    pub fn answer(&self, client: i64, answer: Bytes) -> bool {
+    pub(super) fn answer(&self, client: i64, answer: Bytes) -> bool {
         let reply = self.waiting().remove(&client);
         self.0.unsent.fetch_add(1, Ordering::Relaxed);
         let taken = reply.is_some_and(|reply| reply.send(answer).is_ok());
@@ -72,7 +72,7 @@ impl Clients {
     }
 
     /// Waits until all replies are written, since a program may exit right after its last one.
-    pub async fn flush(&self) {
+    pub(super) async fn flush(&self) {
         let sent = async {
             while self.0.unsent.load(Ordering::Relaxed) > 0 {
                 sleep(Duration::from_millis(10)).await;
@@ -83,12 +83,12 @@ impl Clients {
     }
 
     /// Returns the requests served since the last call, as `[in time, total]`.
-    pub fn served(&self) -> [u64; 2] {
+    pub(super) fn served(&self) -> [u64; 2] {
         [&self.0.served_in_time, &self.0.served].map(|count| count.swap(0, Ordering::Relaxed))
     }
 
     /// Accepts clients and forwards their requests to `program`.
-    pub async fn accept(self, listener: TcpListener, program: mpsc::Sender<Input>) {
+    pub(super) async fn accept(self, listener: TcpListener, program: mpsc::Sender<Input>) {
         let permits = Arc::new(Semaphore::new(CLIENTS_MAX));
         let numbers = Arc::new(AtomicU64::new(0));
         while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {

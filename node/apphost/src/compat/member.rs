@@ -26,11 +26,11 @@ use tokio::{
     time::{interval, sleep},
 };
 
-use crate::{
+use super::{
     clients::Clients,
-    sys::process_cpu_time,
     world::{Input, STATE_BYTES_MAX, World},
 };
+use crate::sys::process_cpu_time;
 
 /// Maximum queued inputs. Overflow: the node buffers frames, or drops late ones.
 const INPUTS_MAX: usize = 64;
@@ -47,22 +47,22 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Options for attaching a program.
 #[derive(Clone, Debug)]
-pub struct AttachOptions {
+pub(super) struct AttachOptions {
     /// The node's socket.
-    pub socket: PathBuf,
+    pub(super) socket: PathBuf,
     /// The application, as `name` or `name.owner`.
-    pub app: String,
+    pub(super) app: String,
     /// The lease that the program runs under.
-    pub lease: Option<Vec<u8>>,
+    pub(super) lease: Option<Vec<u8>>,
     /// Initial number of slots.
-    pub slots: usize,
+    pub(super) slots: usize,
     /// Path of the state file.
-    pub state: PathBuf,
+    pub(super) state: PathBuf,
 }
 
 /// A program's connection to its node.
 #[derive(Debug)]
-pub struct Member {
+pub(super) struct Member {
     runtime: Handle,
     attachment: Arc<Attachment>,
     clients: Clients,
@@ -76,7 +76,7 @@ impl Member {
     /// Attaches to the application in the role that its kind requires: replica of a service, peer
     /// of a multi-sender application, or else sink. A service inherits its listener as standard
     /// input.
-    pub async fn attach(options: AttachOptions) -> anyhow::Result<Self> {
+    pub(super) async fn attach(options: AttachOptions) -> anyhow::Result<Self> {
         let client = Client::connect(&[options.socket], "opus-apphost").await?;
         let app = options.app.clone();
         let view = client.call(&AppShow { app }).await?;
@@ -125,12 +125,12 @@ impl Member {
     }
 
     /// The clients of a service.
-    pub fn clients(&self) -> Clients {
+    pub(super) fn clients(&self) -> Clients {
         self.clients.clone()
     }
 
     /// Becomes `true` when the program is asked to exit.
-    pub fn ending(&self) -> watch::Receiver<bool> {
+    pub(super) fn ending(&self) -> watch::Receiver<bool> {
         self.end.clone()
     }
 }

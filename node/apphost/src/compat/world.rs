@@ -5,11 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 /// Maximum size of the stored state, bytes.
-pub const STATE_BYTES_MAX: usize = 1 << 20;
+pub(super) const STATE_BYTES_MAX: usize = 1 << 20;
 
 /// An input for the program.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Input {
+pub(super) enum Input {
     /// A frame from another member of the application.
     Frame(Bytes),
     /// A client's request, with the positive number that identifies it in the reply.
@@ -21,7 +21,7 @@ pub enum Input {
 }
 
 /// The operations that a host offers to a program.
-pub trait World: Send + 'static {
+pub(super) trait World: Send + 'static {
     /// Waits for the next input, for at most `wait` if given.
     fn receive(&mut self, wait: Option<Duration>) -> Input;
 

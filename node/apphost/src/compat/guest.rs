@@ -21,11 +21,14 @@ use wasmtime::{
     bail, format_err,
 };
 
-use crate::sys::cpu_time;
-use crate::world::{Input, World};
+use super::world::{Input, World};
+use crate::{
+    engine::{TABLE_MAX, start_ticker},
+    sys::cpu_time,
+};
 
 /// Maximum CPU time between two host calls.
-pub const CPU_TIME_MAX: Duration = Duration::from_secs(1);
+const CPU_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Interval at which the CPU time is checked.
 const TICK: Duration = Duration::from_millis(50);
@@ -33,16 +36,13 @@ const TICK: Duration = Duration::from_millis(50);
 /// Maximum number of tables.
 const TABLES_MAX: usize = 4;
 
-/// Maximum entries of a table. Tables do not count towards the memory limit.
-pub(crate) const TABLE_MAX: usize = 100_000;
-
 /// A compiled program.
 #[derive(Debug)]
-pub struct Program(Module);
+pub(super) struct Program(Module);
 
 impl Program {
     /// Compiles a module. Errors: it is invalid, or imports from another module than `opus`.
-    pub fn compile(wasm: &[u8]) -> wasmtime::Result<Self> {
+    pub(super) fn compile(wasm: &[u8]) -> wasmtime::Result<Self> {
         let mut config = Config::new();
         config.epoch_interruption(true);
         // Copy-on-write images need anonymous files, which the process sandbox forbids.
@@ -58,7 +58,7 @@ impl Program {
     }
 
     /// Runs the program until it returns. Errors: it trapped, or exceeded its CPU time.
-    pub fn run(&self, world: impl World) -> wasmtime::Result<()> {
+    pub(super) fn run(&self, world: impl World) -> wasmtime::Result<()> {
         let engine = self.0.engine();
         let mut store = Store::new(engine, Guest::new(world));
         store.limiter(|guest| guest);
@@ -75,18 +75,6 @@ impl Program {
         let run = run.map_err(|_| format_err!("the program exports no function `run`"))?;
         run.call(&mut store, ())
     }
-}
-
-/// Advances the epoch of `engine` at each `interval`, for as long as the engine exists.
-pub(crate) fn start_ticker(engine: &Engine, interval: Duration) {
-    let weak = engine.weak();
-    std::thread::spawn(move || {
-        while let Some(engine) = weak.upgrade() {
-            engine.increment_epoch();
-            drop(engine);
-            std::thread::park_timeout(interval);
-        }
-    });
 }
 
 /// Host state of a running program.
