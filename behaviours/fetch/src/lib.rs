@@ -1,20 +1,16 @@
-//! Code on demand: nodes fetch an item by its digest from any peer that has it.
+//! `/opus/fetch/2`: spreads the content of hosted applications, and replaces lost copies.
 //!
-//! An application can bring its own program, which nodes run in a sandbox. The spec contains only
-//! the program's digest. When a node needs the program, [`Fetch`] queries its neighbours and the
-//! network's directory. It downloads the item in parts from the first peer that answers, and
-//! verifies the digest. The node then serves the item itself, so popular programs have more
-//! sources.
+//! Each node that holds an application is a replica of its service, so one of them is the root.
+//! Willing nodes learn of spec and root as all nodes do, and report to the root. It chooses as
+//! many of them as the spec wants copies, and remembers the others as *spares*. Its reply, the
+//! *roster*, lists all holders. They request the pieces that they lack from each other, and verify
+//! each one. The *origin*, where the owner has deployed, also collects the replicas' output.
 //!
-//! The crate does not decide which programs run, and it stores nothing on disk. It leaves directory
-//! access to the node, through [`Event::Seek`] and [`Event::Publish`].
+//! The machine, [`Spread`], keeps no content. The node's store reads and writes the pieces, which a
+//! [`manifest`] lists. [`compat`] has version 1 of the protocol.
 //!
-//! That is version 1, which released nodes use. Version 2, in [`spread`], moves the content of
-//! hosted applications: the verified pieces of a [`manifest`], from several holders at once.
-//!
-//! Weaknesses of version 1: an item comes from one peer at a time, and can be verified only when it
-//! is complete. A malicious peer can therefore waste up to [`ITEM_BYTES_MAX`] before it is
-//! penalised. Items are not confidential.
+//! Weaknesses: the root is trusted with the roster, and each node with its report. A node can
+//! claim a copy that it does not keep. Copies go to the first nodes that report, wherever they are.
 //!
 //! Source: Opus 1 and 2 (sites host third-party code; in Active Networks, nodes load missing code
 //! from the previous hop).
@@ -22,16 +18,27 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
-mod download;
+mod choice;
+mod command;
+pub mod compat;
+mod ctx;
+mod digest;
+mod holding;
 mod machine;
 pub mod manifest;
-pub mod spread;
-mod store;
 #[cfg(test)]
 mod tests;
+mod tracker;
+mod transfer;
 mod wire;
 
 pub use crate::{
-    machine::{Command, Config, Event, Fetch},
-    wire::{Digest, ITEM_BYTES_MAX, Message, PART_BYTES},
+    choice::ReleaseChoice,
+    command::{Command, Event, HostingTerms, PieceRef},
+    compat::{Config, Fetch, ITEM_BYTES_MAX},
+    digest::Digest,
+    holding::Holding,
+    machine::Spread,
+    transfer::WINDOW_BYTES_MAX,
+    wire::{Holder, HolderDuty, HolderRoster, HolderState, Message, PART_BYTES},
 };

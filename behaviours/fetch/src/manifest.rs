@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use opus_core::{Limits, Malformed, codec};
 use serde::{Deserialize, Serialize};
 
-use crate::wire::Digest;
+use crate::Digest;
 
 /// Size of each piece of a file except the last, bytes.
 pub const PIECE_BYTES: usize = 256 << 10;

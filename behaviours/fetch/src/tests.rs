@@ -1,321 +1,257 @@
-//! Tests of downloads with honest, faulty and malicious peers.
+//! Nodes with stores in memory, in virtual time. Node 0 is the origin.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use opus_core::{
-    Input, Machine as _, NodeId, Offence, Output, Seed, Time, codec,
-    testing::{Net, contract, drain, messages, node, test_seed},
+    Contact, NodeId, Offence, OverlayId, Seed, Time,
+    testing::{Net, node, test_seed},
 };
-use proptest::prelude::*;
+use rand::{RngExt as _, seq::IndexedRandom as _};
 
-use crate::{Command, Config, Digest, Event, Fetch, ITEM_BYTES_MAX, Message, PART_BYTES};
+use crate::{
+    Command, Digest, Event, HolderDuty, HolderRoster, HolderState, HostingTerms, Message,
+    PART_BYTES, Spread,
+    manifest::Piece,
+    wire::{Subject, TransferStep},
+};
 
-const SECOND: Duration = Duration::from_secs(1);
+const APP: OverlayId = OverlayId(7);
+const MANIFEST: Digest = Digest([1; 32]);
+const PIECES: usize = 200;
 
-fn item(bytes: usize) -> Bytes {
-    let byte = |at: usize| u8::try_from(at * at % 251).unwrap();
-    (0..bytes).map(byte).collect()
+struct Volunteers {
+    net: Net<Spread>,
+    terms: HostingTerms,
+    holders: BTreeSet<NodeId>,
+    /// The sender of each piece.
+    senders: Vec<NodeId>,
+    liar: Option<NodeId>,
 }
 
-fn machine(index: u64, config: Config) -> Fetch {
-    Fetch::new(config, Seed::new(test_seed(index)).rng())
+/// Every eighth piece ends with a whole part.
+fn piece(number: usize) -> Bytes {
+    vec![u8::try_from(number).unwrap(); PART_BYTES / 8 * (number % 24 + 1)].into()
 }
 
-fn net(nodes: u32) -> Net<Fetch> {
-    let one = |index: u32| (node(index), machine(index.into(), Config::default()));
-    Net::new((0..nodes).map(one))
+impl Volunteers {
+    fn new(nodes: u32, copies: usize) -> Self {
+        let machines = (0..nodes).map(|it| {
+            (
+                node(it),
+                Spread::new(node(it), Seed::new(test_seed(it.into())).rng()),
+            )
+        });
+        let terms = HostingTerms {
+            manifest: MANIFEST,
+            copies,
+            origin: node(0),
+            hosts: None,
+            root: Some(Contact::bare(node(0))),
+            epoch: 1,
+            duty: HolderDuty::Spare,
+            has_content: false,
+            is_watched: false,
+            report_spread: Duration::from_millis(100),
+            state: HolderState::default(),
+        };
+        Self {
+            net: Net::new(machines),
+            terms,
+            holders: BTreeSet::new(),
+            senders: Vec::new(),
+            liar: None,
+        }
+    }
+
+    /// Returns the nodes besides the origin that have the whole content afterwards.
+    fn run(&mut self, seconds: u32) -> Vec<NodeId> {
+        for _ in 0..20 * seconds {
+            self.net.ids().into_iter().for_each(|id| self.follow(id));
+            self.net.run_for(Duration::from_millis(50));
+            for (_, id, event) in std::mem::take(&mut self.net.events) {
+                if let Event::Read(to, at, _) = event {
+                    let bytes = piece(at.number + usize::from(self.liar == Some(id)));
+                    self.senders.push(id);
+                    self.net.command(id, Command::Send(to, at, Some(bytes)));
+                } else if let Event::Write(at, bytes) = event {
+                    assert!(bytes == piece(at.number), "a wrong piece was stored");
+                    self.net.command(id, Command::Written(at));
+                }
+            }
+        }
+        self.net
+            .ids()
+            .into_iter()
+            .filter(|&id| id != node(0) && self.is_whole(id))
+            .collect()
+    }
+
+    fn follow(&mut self, id: NodeId) {
+        let mut terms = self.terms.clone();
+        if id == node(0) {
+            terms.duty = HolderDuty::Origin;
+        }
+        terms.state.is_whole = self.is_whole(id);
+        terms.state.serving = self.is_whole(id).then_some(MANIFEST);
+        self.net.command(
+            id,
+            Command::Follow(Contact::bare(id), [(APP, terms)].into()),
+        );
+        if self.net.machine(id).holding(APP).unwrap().duty() < HolderDuty::Spare
+            && self.holders.insert(id)
+        {
+            let pieces = (0..PIECES).map(|it| (Piece::of(&piece(it)), id == node(0)));
+            self.net
+                .command(id, Command::Inventory(APP, pieces.collect()));
+        }
+    }
+
+    fn is_whole(&self, id: NodeId) -> bool {
+        self.holders.contains(&id) && self.net.machine(id).holding(APP).unwrap().is_complete()
+    }
 }
 
-/// The `Got` and `Missing` events of node `at`, with their times in seconds.
-fn answers(net: &Net<Fetch>, at: u32) -> Vec<(f64, Event)> {
-    let answers = net.events.iter().filter(|(_, who, event)| {
-        *who == node(at) && matches!(event, Event::Got(..) | Event::Missing(_))
+#[test]
+fn eight_holders_get_all_while_the_origin_sends_it_once() {
+    let mut all = Volunteers::new(12, 8);
+    assert_eq!(all.run(10).len(), 8);
+    assert_eq!(
+        all.senders.iter().filter(|&&it| it == node(0)).count(),
+        PIECES
+    );
+    assert_eq!(all.senders.len(), 8 * PIECES);
+    assert!(
+        all.net
+            .machine(node(0))
+            .holding(APP)
+            .unwrap()
+            .is_relieved(all.net.now())
+    );
+}
+
+#[test]
+fn waiting_holders_leave_half_of_the_lowest_pace_to_pieces() {
+    let mut all = Volunteers::new(9, 8);
+    let sent = std::rc::Rc::new(std::cell::Cell::new(0));
+    let count = std::rc::Rc::clone(&sent);
+    all.net.lose_if(move |_, from, _, message| {
+        let is_part = matches!(message.1, Subject::Transfer(_, TransferStep::Part(..)));
+        if from == node(0) && !is_part {
+            count.set(count.get() + opus_core::codec::encode(message).len());
+        }
+        is_part
     });
-    let answers = answers.map(|(when, _, event)| (when.as_micros() as f64 / 1e6, event.clone()));
-    answers.collect()
+    all.run(5);
+    sent.set(0);
+    all.run(20);
+    assert!(sent.get() < 20 * 6_000, "{sent:?}");
 }
 
 #[test]
-fn fetches_and_passes_on_items_of_any_size() {
-    for bytes in [1, PART_BYTES, PART_BYTES + 1, ITEM_BYTES_MAX] {
-        let (item, mut net) = (item(bytes), net(3));
-        let digest = Digest::of(&item);
-        net.connect(node(0), node(1));
-        net.command(node(0), Command::Hold(item.clone()));
-        net.command(node(1), Command::Want(digest));
-        net.run_for(3 * SECOND);
-        assert_eq!(answers(&net, 1).len(), 1);
-        assert_eq!(answers(&net, 1)[0].1, Event::Got(digest, item.clone()));
-        net.crash(node(0));
-        net.connect(node(1), node(2));
-        net.command(node(2), Command::Want(digest));
-        net.run_for(3 * SECOND);
-        assert_eq!(answers(&net, 2)[0].1, Event::Got(digest, item));
-        assert_eq!(net.penalties, []);
+fn copies_are_replaced_after_origin_holder_and_root_crash() {
+    let mut all = Volunteers::new(7, 2);
+    let first = all.run(5);
+    all.net.crash(node(0));
+    all.terms.root = Some(Contact::bare(first[0]));
+    assert_eq!(all.run(60), first);
+    all.net.crash(first[1]);
+    let second = all.run(20);
+    assert_eq!(second.len(), 2);
+    all.net.crash(first[0]);
+    all.terms.root = second
+        .into_iter()
+        .find(|it| *it != first[0])
+        .map(Contact::bare);
+    assert_eq!(all.run(10).len(), 2);
+}
+
+#[test]
+fn spare_reports_to_a_restarted_root() {
+    let mut all = Volunteers::new(3, 1);
+    let holders = all.run(10);
+    all.net.crash(holders[0]);
+    all.net.crash(node(0));
+    all.net
+        .insert(node(0), Spread::new(node(0), Seed::new(1).rng()));
+    all.holders.remove(&node(0));
+    all.terms.epoch += 1;
+    assert_eq!(all.run(10).len(), 1);
+}
+
+#[test]
+fn dead_spares_do_not_delay_a_replacement() {
+    for survivor in 0..6 {
+        let mut all = Volunteers::new(8, 1);
+        let holders = all.run(20);
+        let mut spares = all.net.ids().split_off(1);
+        spares.retain(|it| !holders.contains(it));
+        let survivor = spares.remove(survivor);
+        all.net.disconnect(node(0), survivor);
+        for dead in [spares, holders].concat() {
+            all.net.crash(dead);
+        }
+        assert_eq!(all.run(18), [survivor]);
     }
 }
 
 #[test]
-fn serves_only_local_items_when_passing_on_is_off() {
-    let (item, mut net) = (item(PART_BYTES + 5), net(3));
-    let digest = Digest::of(&item);
-    for at in [0, 1] {
-        net.command(node(at), Command::PassOn(false));
+fn copies_settle_after_random_crashes_losses_and_roots() {
+    for seed in 0..8 {
+        let mut rng = Seed::new(test_seed(seed)).rng();
+        let mut all = Volunteers::new(9, 3);
+        let mut dice = Seed::new(rng.random()).rng();
+        all.net
+            .lose_if(move |now, _, _, _| now < Time::from_secs(40) && dice.random_bool(0.2));
+        for _ in 0..4 {
+            all.run(rng.random_range(1..10));
+            all.net.crash(*all.net.ids()[1..].choose(&mut rng).unwrap());
+            all.terms.root = all.net.ids().choose(&mut rng).copied().map(Contact::bare);
+        }
+        let mut whole = all.run(90);
+        whole.retain(|&id| all.net.machine(id).holding(APP).unwrap().duty() == HolderDuty::Copy);
+        assert_eq!(whole.len(), 3, "seed {seed}");
+        assert!(all.net.penalties.is_empty());
     }
-    net.connect(node(0), node(1));
-    net.command(node(0), Command::Hold(item.clone()));
-    net.command(node(1), Command::Want(digest));
-    net.run_for(3 * SECOND);
-    assert_eq!(answers(&net, 1)[0].1, Event::Got(digest, item));
-    let last_part = Event::Served {
-        digest,
-        to: node(1),
-        bytes: 5,
-        is_given: true,
-    };
-    assert!(net.events.iter().any(|(_, _, event)| *event == last_part));
-    net.crash(node(0));
-    net.connect(node(1), node(2));
-    net.command(node(2), Command::Want(digest));
-    net.run_for(30 * SECOND);
-    assert_eq!(answers(&net, 2)[0].1, Event::Missing(digest));
 }
 
 #[test]
-fn dials_and_queries_peers_from_the_directory() {
-    let (item, mut net) = (item(99_999), net(4));
-    let digest = Digest::of(&item);
-    net.connect(node(0), node(1));
-    net.command(node(3), Command::Hold(item.clone()));
-    net.command(node(0), Command::Want(digest));
-    assert!(
-        net.events
-            .contains(&(Time::ZERO, node(3), Event::Publish(digest)))
-    );
-    assert!(
-        net.events
-            .contains(&(Time::ZERO, node(0), Event::Seek(digest)))
-    );
-    // Node 2 does not have the item, and node 9 does not exist.
-    let named = vec![node(2), node(9), node(3)];
-    net.command(node(0), Command::Found(digest, named));
-    net.run_for(3 * SECOND);
-    assert_eq!(answers(&net, 0)[0].1, Event::Got(digest, item));
-}
-
-#[test]
-fn unavailable_item_times_out_and_can_be_retried() {
-    let mut net = net(2);
-    net.connect_all();
-    let digest = Digest([7; 32]);
-    net.command(node(0), Command::Want(digest));
-    net.command(node(0), Command::Want(digest));
-    net.run_for(30 * SECOND);
-    let missing = answers(&net, 0);
-    assert_eq!(missing.len(), 1, "{missing:?}");
-    assert_eq!(missing[0].1, Event::Missing(digest));
-    net.command(node(0), Command::Want(digest));
-    net.run_for(30 * SECOND);
-    assert_eq!(answers(&net, 0).len(), 2);
-}
-
-#[test]
-fn repeats_requests_after_message_loss() {
-    let (item, mut net) = (item(300_000), net(2));
+fn content_arrives_despite_lying_mute_and_lossy_holders() {
+    let mut all = Volunteers::new(6, 5);
+    all.liar = Some(node(1));
     let mut count = 0;
-    net.set_fault(move |_, _, _, message: &Message| {
+    all.net.lose_if(move |_, from, _, message| {
         count += 1;
-        let lost = !matches!(message, Message::Who(_) | Message::Has(..)) && count % 3 == 0;
-        if lost {
-            opus_core::testing::LinkFault::Lose
-        } else {
-            opus_core::testing::LinkFault::Duplicate
-        }
+        count % 50 == 0
+            || from == node(2) && matches!(message.1, Subject::Transfer(_, TransferStep::Part(..)))
     });
-    let digest = Digest::of(&item);
-    net.connect_all();
-    net.command(node(0), Command::Hold(item.clone()));
-    net.command(node(1), Command::Want(digest));
-    net.run_for(60 * SECOND);
-    assert_eq!(answers(&net, 1)[0].1, Event::Got(digest, item));
-}
-
-/// A node that is fetching an item, which peers 1 and 2 have offered.
-fn with_two_sources(item: &Bytes) -> (Fetch, Digest) {
-    let (mut fetch, digest) = (machine(1, Config::default()), Digest::of(item));
-    for peer in [1, 2] {
-        fetch.handle(Time::ZERO, Input::Connected(node(peer)));
-    }
-    fetch.handle(Time::ZERO, Input::Command(Command::Want(digest)));
-    for peer in [1, 2] {
-        let bytes = u32::try_from(item.len()).unwrap();
-        receive(&mut fetch, peer, Message::Has(digest, bytes));
-    }
-    (fetch, digest)
-}
-
-fn receive(fetch: &mut Fetch, from: u32, message: Message) {
-    let from = node(from);
-    fetch.handle(Time::ZERO, Input::Received { from, message });
-}
-
-/// Drains the outputs, and returns the receivers of part requests.
-fn requested_from(fetch: &mut Fetch) -> Vec<NodeId> {
-    let requests = messages(drain(fetch)).filter(|(_, it)| matches!(it, Message::Get(..)));
-    requests.map(|(to, _)| to).collect()
+    assert_eq!(all.run(120).len(), 5);
+    let offences: BTreeSet<_> = all.net.penalties.iter().map(|it| (it.2, it.3)).collect();
+    assert_eq!(offences, [(node(1), Offence::Forged)].into());
 }
 
 #[test]
-fn penalises_forged_item_and_tries_next_source() {
-    let item = item(100);
-    let (mut fetch, digest) = with_two_sources(&item);
-    assert_eq!(requested_from(&mut fetch), [node(1)]);
-    let false_part = Message::Part(digest, 0, Bytes::from(vec![0; 100]));
-    receive(&mut fetch, 1, false_part);
-    let emitted = drain(&mut fetch);
-    assert!(emitted.contains(&Output::Penalise(node(1), Offence::Forged)));
-    receive(&mut fetch, 2, Message::Part(digest, 0, item.clone()));
-    let emitted = drain(&mut fetch);
-    assert!(emitted.contains(&Output::Event(Event::Got(digest, item))));
-    assert!(
-        emitted.contains(&Output::Release(node(1))) && emitted.contains(&Output::Release(node(2)))
+fn strangers_get_neither_private_pieces_nor_rosters_nor_logs() {
+    let mut all = Volunteers::new(4, 3);
+    all.terms.hosts = Some([node(0), node(2)].into());
+    assert_eq!(all.run(10), [node(2)]);
+    assert_eq!(
+        all.net
+            .machine(node(1))
+            .holding(APP)
+            .unwrap()
+            .roster()
+            .unwrap()
+            .1,
+        HolderRoster::default()
     );
-}
-
-#[test]
-fn replaces_disconnected_or_silent_source() {
-    let (mut fetch, _) = with_two_sources(&item(100));
-    assert_eq!(requested_from(&mut fetch), [node(1)]);
-    fetch.handle(Time::ZERO, Input::Disconnected(node(1)));
-    assert_eq!(requested_from(&mut fetch), [node(2)]);
-
-    let (mut fetch, _) = with_two_sources(&item(100));
-    let mut asked = Vec::new();
-    for second in 0..6 {
-        fetch.handle_timeout(Time::from_secs(second));
-        asked.extend(requested_from(&mut fetch));
-    }
-    assert_eq!(asked.first(), Some(&node(1)));
-    assert_eq!(asked.last(), Some(&node(2)));
-}
-
-#[test]
-fn ignores_parts_with_wrong_length_or_sender() {
-    let item = item(PART_BYTES + 10);
-    let (mut fetch, digest) = with_two_sources(&item);
-    let (first, last) = (item.slice(..PART_BYTES), item.slice(PART_BYTES..));
-    for (from, at, part) in [
-        (1, 0, &last),
-        (1, 1, &first),
-        (1, 2, &last),
-        (2, 0, &first),
-        (3, 1, &last),
-        (1, 0, &first),
-    ] {
-        receive(&mut fetch, from, Message::Part(digest, at, part.clone()));
-        assert_eq!(fetch.size(&digest), None);
-    }
-    receive(&mut fetch, 1, Message::Part(digest, 1, last));
-    assert_eq!(fetch.size(&digest), Some(item.len()));
-}
-
-#[test]
-fn full_store_evicts_least_recently_used_item() {
-    let config = Config {
-        items_max: 2,
-        ..Config::default()
-    };
-    let mut fetch = machine(1, config);
-    let items = [item(1), item(2), item(3)];
-    let digests = items.each_ref().map(|item| Digest::of(item));
-    for (second, of) in [(1, 0), (2, 1), (3, 0), (4, 2)] {
-        let now = Time::from_secs(second);
-        fetch.handle(now, Input::Command(Command::Hold(items[of].clone())));
-    }
-    assert!(drain(&mut fetch).contains(&Output::Event(Event::Dropped(digests[1]))));
-    assert_eq!(fetch.held().count(), 2);
-    let too_large = Bytes::from(vec![1; ITEM_BYTES_MAX + 1]);
-    fetch.handle(Time::MAX, Input::Command(Command::Hold(too_large)));
-    assert_eq!(fetch.held().count(), 2);
-}
-
-#[test]
-fn limits_and_penalises_request_flood() {
-    let item = item(PART_BYTES);
-    let digest = Digest::of(&item);
-    let mut fetch = machine(1, Config::default());
-    fetch.handle(Time::ZERO, Input::Connected(node(1)));
-    fetch.handle(Time::ZERO, Input::Command(Command::Hold(item)));
-    for _ in 0..10_000 {
-        receive(&mut fetch, 1, Message::Get(digest, 0));
-    }
-    let emitted = drain(&mut fetch);
-    assert!(emitted.contains(&Output::Penalise(node(1), Offence::Flood)));
-    let sent = emitted
-        .iter()
-        .filter(|it| matches!(it, Output::Send { .. }));
-    assert_eq!(sent.count(), 64);
-}
-
-#[test]
-fn the_machine_keeps_its_contract() {
-    let item = item(50_000);
-    let digest = Digest::of(&item);
-    let command = |at, command| (Time::from_secs(at), Input::Command(command));
-    let receive = |at, message| {
-        let from = node(1);
-        (Time::from_secs(at), Input::Received { from, message })
-    };
-    let inputs = [
-        (Time::ZERO, Input::Connected(node(1))),
-        command(1, Command::Want(digest)),
-        command(1, Command::Found(digest, vec![node(1), node(2)])),
-        receive(2, Message::Has(digest, 50_000)),
-        receive(3, Message::Part(digest, 0, item.slice(..PART_BYTES))),
-        command(40, Command::Hold(item)),
-        receive(41, Message::Who(digest)),
-        receive(900, Message::Get(digest, 3)),
-    ];
-    let make = || machine(1, Config::default());
-    let log = contract::check::<Fetch, _>(make, &inputs);
-    assert!(log.iter().any(|line| line.contains("Part")), "{log:?}");
-}
-
-proptest! {
-    #[test]
-    fn messages_round_trip(
-        digest: [u8; 32], bytes in 1..=PART_BYTES, at in 0..62_u32,
-    ) {
-        let digest = Digest(digest);
-        for message in [
-            Message::Who(digest),
-            Message::Has(digest, u32::try_from(bytes).unwrap()),
-            Message::Get(digest, at),
-            Message::Part(digest, at, item(bytes)),
+    for (from, events) in [(node(1), 0), (node(0), 2)] {
+        for subject in [
+            Subject::Transfer(MANIFEST, TransferStep::Get(1)),
+            Subject::Logs(0),
         ] {
-            let read = codec::decode_wire::<Message>(&codec::encode(&message));
-            prop_assert_eq!(read, Ok(message));
+            all.net.receive(node(2), from, Message(APP, subject));
         }
-    }
-
-    #[test]
-    fn decoding_survives_random_and_truncated_bytes(bytes: Vec<u8>, cut: usize) {
-        drop(codec::decode_wire::<Message>(&bytes));
-        let whole = codec::encode(&Message::Part(Digest([1; 32]), 1, item(64)));
-        prop_assert!(codec::decode_wire::<Message>(&whole[..cut % whole.len()]).is_err());
-    }
-}
-
-#[test]
-fn rejects_invalid_sizes_and_indices() {
-    let digest = Digest([1; 32]);
-    for message in [
-        Message::Has(digest, 0),
-        Message::Has(digest, u32::MAX),
-        Message::Get(digest, u32::MAX),
-        Message::Part(digest, 0, Bytes::new()),
-    ] {
-        assert!(codec::decode_wire::<Message>(&codec::encode(&message)).is_err());
+        assert_eq!(all.net.events.len(), events);
     }
 }

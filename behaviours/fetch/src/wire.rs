@@ -1,89 +1,156 @@
-//! Messages of `/opus/fetch/1`, and their limits.
-
-use std::{fmt, str::FromStr};
+//! Messages of `/opus/fetch/2`, and their limits.
 
 use bytes::Bytes;
-use opus_core::{Limits, Malformed, Wire};
+use opus_core::{Contact, Limits, Malformed, OverlayId, Wire};
 use serde::{Deserialize, Serialize};
 
-/// Maximum size of an item in bytes. It must fit into one request on the node's socket.
-pub const ITEM_BYTES_MAX: usize = 1_000_000;
+use crate::Digest;
 
-/// Size of each part except the last, in bytes.
+/// Size of each part except the last, in bytes. Version 1 uses the same.
 pub const PART_BYTES: usize = 16 << 10;
 
-/// Number of parts in the largest item.
-pub(crate) const PARTS_MAX: usize = ITEM_BYTES_MAX.div_ceil(PART_BYTES);
+/// Maximum number of nodes in a roster.
+pub(crate) const ROSTER_MAX: usize = 32;
+/// Maximum length of a problem's description, bytes.
+const PROBLEM_BYTES_MAX: usize = 400;
 
-/// The BLAKE3 hash that identifies an item.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Digest(#[serde(with = "serde_bytes")] pub [u8; 32]);
-
-impl Digest {
-    /// Computes the digest of `bytes`.
-    pub fn of(bytes: &[u8]) -> Self {
-        Self(*blake3::hash(bytes).as_bytes())
-    }
-}
-
-impl fmt::Display for Digest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&blake3::Hash::from_bytes(self.0).to_hex())
-    }
-}
-
-impl FromStr for Digest {
-    type Err = blake3::HexError;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Ok(Self(blake3::Hash::from_hex(text)?.into()))
-    }
-}
-
-impl fmt::Debug for Digest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut head = self.0[..8].iter();
-        head.try_for_each(|byte| write!(f, "{byte:02x}"))
-    }
-}
-
-/// A message between two nodes. Each variant has a one-letter tag on the wire.
+/// A message about one application.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Message {
-    /// Asks whether the receiver has an item. A receiver without it does not reply.
-    #[serde(rename = "w")]
-    Who(Digest),
-    /// The sender has the item, with this size in bytes.
-    #[serde(rename = "h")]
-    Has(Digest, u32),
-    /// Requests the part with this zero-based index.
-    #[serde(rename = "g")]
-    Get(Digest, u32),
-    /// Carries the part with this index.
-    #[serde(rename = "p")]
-    Part(Digest, u32, Bytes),
+pub struct Message(pub(crate) OverlayId, pub(crate) Subject);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Subject {
+    /// To the root: the sender's state.
+    Report(Box<Holder>),
+    /// From the root: whether the receiver must keep a copy, and the other nodes.
+    Roster(bool, HolderRoster),
+    /// A step in the transfer of the release with this manifest.
+    Transfer(Digest, TransferStep),
+    /// From the owner's node: requests the replica's output from this line on.
+    Logs(u64),
+    /// The reply: the requested line's number, the next one, and the lines.
+    Lines(u64, u64, Vec<String>),
+}
+
+/// Pieces have numbers: the index, then its pages, then the other pieces by digest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum TransferStep {
+    /// Requests `Offers`.
+    Ask,
+    /// One bit for each piece, set if the sender offers it now.
+    Offers(Bytes),
+    Get(usize),
+    /// A part of a piece, with its offset. A part below [`PART_BYTES`] is the last one.
+    Part(usize, usize, Bytes),
+    /// Refuses a `Get`.
+    Lacks(usize),
+}
+
+/// The nodes that hold an application or are willing to, as its root knows them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HolderRoster {
+    /// The owner's node, the holders, and then the spares.
+    pub holders: Vec<Holder>,
+    /// Whether all willing nodes have had the time to report.
+    pub is_settled: bool,
+}
+
+/// The state of an application at one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Holder {
+    /// The node.
+    pub contact: Contact,
+    /// Its reason to hold the content.
+    pub duty: HolderDuty,
+    /// The release that the node takes for the current one.
+    pub manifest: Digest,
+    /// The bytes of that release's pieces that it has.
+    pub bytes: u64,
+    /// The state of its copy and its replica.
+    pub state: HolderState,
+}
+
+/// The reason why a node holds an application. Rosters list nodes in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum HolderDuty {
+    /// The owner has deployed it there.
+    Origin,
+    /// It keeps one of the requested copies.
+    Copy,
+    /// The market has placed a replica there.
+    Lease,
+    /// None, but the node is willing.
+    Spare,
+    /// None; the node only reads the roster.
+    Watcher,
+}
+
+/// The state of a node's copy and replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HolderState {
+    /// Whether it has all pieces of the current release.
+    pub is_whole: bool,
+    /// The release that it serves, or would serve at the first request.
+    pub serving: Option<Digest>,
+    /// The reason why it cannot hold or serve the current release.
+    pub problem: Option<String>,
+    /// Whether its replica runs.
+    pub is_running: bool,
+    /// Recent requests per minute.
+    pub rate: u64,
+    /// Recent mean latency, microseconds.
+    pub latency_us: u64,
+    /// Total number of requests.
+    pub requests: u64,
+    /// Total number of errors.
+    pub errors: u64,
+    /// Number of the next line of its output.
+    pub lines: u64,
+}
+
+impl Holder {
+    /// Whether the node can serve all of `manifest`.
+    pub fn is_ready(&self, manifest: Digest) -> bool {
+        self.manifest == manifest && self.state.is_whole && self.state.serving == Some(manifest)
+    }
+
+    /// The reason why the node cannot hold or serve `manifest`.
+    pub fn problem(&self, manifest: Digest) -> Option<&str> {
+        self.state
+            .problem
+            .as_deref()
+            .filter(|_| self.manifest == manifest)
+    }
+
+    pub(crate) fn shorten_problem(&mut self) {
+        if let Some(problem) = &mut self.state.problem {
+            let kept = problem
+                .char_indices()
+                .take_while(|it| it.0 < PROBLEM_BYTES_MAX);
+            *problem = kept.map(|it| it.1).collect();
+        }
+    }
+
+    fn check(&mut self) -> Result<(), Malformed> {
+        self.shorten_problem();
+        self.contact.check()
+    }
 }
 
 impl Wire for Message {
     const LIMITS: Limits = Limits {
-        bytes: PART_BYTES + 64,
-        depth: 3,
-        items: 8,
-        text_keys: false,
+        bytes: 2 * PART_BYTES,
+        ..Limits::STRICT
     };
 
     fn check(&mut self) -> Result<(), Malformed> {
-        let part = |part: u32| (part as usize) < PARTS_MAX;
-        let is_valid = match self {
-            Self::Who(_) => true,
-            Self::Has(_, bytes) => (1..=ITEM_BYTES_MAX).contains(&(*bytes as usize)),
-            Self::Get(_, at) => part(*at),
-            Self::Part(_, at, bytes) => part(*at) && (1..=PART_BYTES).contains(&bytes.len()),
-        };
-        if is_valid {
-            Ok(())
-        } else {
-            Err(Malformed::Invalid("item size or part index out of range"))
+        match &mut self.1 {
+            Subject::Report(holder) => holder.check(),
+            Subject::Roster(_, roster) => {
+                roster.holders.truncate(ROSTER_MAX);
+                roster.holders.iter_mut().try_for_each(Holder::check)
+            }
+            Subject::Transfer(..) | Subject::Logs(_) | Subject::Lines(..) => Ok(()),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The task that keeps hosted content on disk, within `limits.disk`.
 //!
-//! [`opus_fetch::spread`] decides which applications the node holds and which pieces move. The
+//! [`opus_fetch::Spread`] decides which applications the node holds and which pieces move. The
 //! store does the file operations, and lists the servable releases in [`crate::hosting`].
 
 use std::{
@@ -12,7 +12,7 @@ use std::{
 
 use opus_config::state::{CONTENT_DIR, StateDir};
 use opus_core::{Contact, OverlayId};
-use opus_fetch::spread::{Command, Event, HolderDuty};
+use opus_fetch::{Command, Event, HolderDuty};
 use tokio::{
     sync::mpsc,
     task::spawn_blocking,

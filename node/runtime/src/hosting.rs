@@ -14,7 +14,7 @@ use bytes::Bytes;
 use opus_apps::ContentKind;
 use opus_content::PieceDir;
 use opus_core::{OverlayId, Time};
-use opus_fetch::{Digest, spread};
+use opus_fetch::Digest;
 use opus_ipc::message::ContentReport;
 use opus_places::{Claimant, HeldPlace, Places};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -61,7 +61,7 @@ struct HostingState {
 /// Work for the content store.
 #[derive(Debug)]
 pub(crate) enum StoreJob {
-    Machine(spread::Event),
+    Machine(opus_fetch::Event),
     /// Pieces from the owner.
     Put(OverlayId, Vec<Bytes>, oneshot::Sender<io::Result<()>>),
     /// Tests whether a piece is on disk, and otherwise has it fetched first.

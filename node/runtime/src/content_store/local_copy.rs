@@ -6,11 +6,7 @@ use bytes::Bytes;
 use opus_apps::{ContentKind, Precedence, Release};
 use opus_content::PieceDir;
 use opus_core::Time;
-use opus_fetch::{
-    Digest,
-    manifest::Piece,
-    spread::{HolderDuty, HolderState, ReleaseChoice},
-};
+use opus_fetch::{Digest, HolderDuty, HolderState, ReleaseChoice, manifest::Piece};
 use opus_ipc::message::ContentReport;
 
 use super::{

@@ -8,10 +8,7 @@ use std::{
 use opus_apps::{Content, ContentKind, PermitRole, Precedence};
 use opus_core::{Contact, OverlayId};
 use opus_dicast::{Scope, aggregate::KeyId};
-use opus_fetch::{
-    Digest,
-    spread::{Command, Event, HolderDuty, HolderState, Holding, HostingTerms, Spread},
-};
+use opus_fetch::{Command, Digest, Event, HolderDuty, HolderState, Holding, HostingTerms, Spread};
 use opus_site::{AppRow, Restraint};
 use opus_transport::traffic::{Payload, SendReason};
 

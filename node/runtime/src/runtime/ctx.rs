@@ -101,7 +101,7 @@ impl RuntimeCtx {
     /// Whether a local user has deployed the content of `app` at this node.
     pub(super) fn is_origin(&self, app: OverlayId) -> bool {
         let holding = self.swarm.behaviour().opus.spread.machine().holding(app);
-        holding.is_some_and(|it| it.duty() == opus_fetch::spread::HolderDuty::Origin)
+        holding.is_some_and(|it| it.duty() == opus_fetch::HolderDuty::Origin)
     }
 
     /// Whether `peer` is connected.

@@ -57,7 +57,7 @@ pub(super) fn site_event(event: &SiteEvent) {
 
 #[cfg(test)]
 mod tests {
-    use opus_fetch::{Digest, Event};
+    use opus_fetch::{Digest, compat::Event};
 
     use super::*;
 

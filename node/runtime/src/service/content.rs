@@ -4,11 +4,7 @@ use std::time::Duration;
 
 use opus_apps::overlay_of;
 use opus_core::OverlayId;
-use opus_fetch::{
-    Digest,
-    manifest::PIECE_BYTES,
-    spread::{Holder, HolderDuty, Holding},
-};
+use opus_fetch::{Digest, Holder, HolderDuty, Holding, manifest::PIECE_BYTES};
 use opus_ipc::message::{
     Check, Code, ContentLine, ContentPut, ContentReport, ContentServing, ContentShow, ContentView,
     ContentWant, Empty, Fault,

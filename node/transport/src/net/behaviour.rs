@@ -13,10 +13,7 @@ use libp2p::{
 };
 use opus_core::Seed;
 use opus_dicast::Dicast;
-use opus_fetch::{
-    Fetch,
-    spread::{self, Spread},
-};
+use opus_fetch::{Spread, compat::Fetch};
 use opus_market::cell::Trader;
 use opus_overlay::Overlay;
 use opus_probe::Probe;
@@ -391,7 +388,7 @@ fn spread_of(
     clock: Clock,
     rng: opus_core::Rng,
 ) -> opus_swarm::Behaviour<Spread> {
-    config.lane_bytes_max = 2 * spread::WINDOW_BYTES_MAX;
+    config.lane_bytes_max = 2 * opus_fetch::WINDOW_BYTES_MAX;
     config.lane_messages_max = 1_024;
     opus_swarm::Behaviour::new(Spread::new(config.local, rng), clock, config)
 }

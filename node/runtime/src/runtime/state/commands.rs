@@ -200,7 +200,7 @@ impl Core {
         behaviour
             .opus
             .fetch
-            .command(opus_fetch::Command::PassOn(accepts));
+            .command(opus_fetch::compat::Command::PassOn(accepts));
         behaviour
             .links
             .addresses
@@ -331,7 +331,7 @@ impl Core {
             .behaviour()
             .opus
             .fetch
-            .command(opus_fetch::Command::Hold(bytes));
+            .command(opus_fetch::compat::Command::Hold(bytes));
     }
 
     /// Changes the slots and the reserve price that the node offers.

@@ -8,8 +8,11 @@ use std::{
 use bytes::Bytes;
 use opus_core::{Contact, NodeId, OverlayId};
 
-use super::wire::{HolderDuty, HolderState};
-use crate::{manifest::Piece, wire::Digest};
+use crate::{
+    Digest,
+    manifest::Piece,
+    wire::{HolderDuty, HolderState},
+};
 
 /// A command from the local node.
 #[derive(Clone, Debug)]
@@ -83,7 +86,7 @@ pub struct HostingTerms {
 }
 
 impl HostingTerms {
-    pub(super) fn allows(&self, node: NodeId) -> bool {
+    pub(crate) fn allows(&self, node: NodeId) -> bool {
         self.hosts
             .as_ref()
             .is_none_or(|hosts| hosts.contains(&node))

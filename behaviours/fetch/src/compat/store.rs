@@ -5,19 +5,19 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use opus_core::Time;
 
-use crate::wire::Digest;
+use crate::Digest;
 
 /// Items, each with a flag for local origin and the time of its last use. Overflow: the least
 /// recently used item is evicted, fetched items before local ones.
 #[derive(Clone, Debug)]
-pub(crate) struct ItemStore {
+pub(super) struct ItemStore {
     items_max: usize,
     bytes_max: usize,
     items: BTreeMap<Digest, (Bytes, bool, Time)>,
 }
 
 impl ItemStore {
-    pub(crate) const fn new(items_max: usize, bytes_max: usize) -> Self {
+    pub(super) const fn new(items_max: usize, bytes_max: usize) -> Self {
         Self {
             items_max,
             bytes_max,
@@ -26,7 +26,7 @@ impl ItemStore {
     }
 
     /// Stores an item, and returns the evicted items. The new item is never evicted.
-    pub(crate) fn put(
+    pub(super) fn put(
         &mut self,
         now: Time,
         digest: Digest,
@@ -49,22 +49,22 @@ impl ItemStore {
     }
 
     /// Returns an item and marks it as used.
-    pub(crate) fn get(&mut self, now: Time, digest: &Digest) -> Option<Bytes> {
+    pub(super) fn get(&mut self, now: Time, digest: &Digest) -> Option<Bytes> {
         let (bytes, _, used) = self.items.get_mut(digest)?;
         *used = now;
         Some(bytes.clone())
     }
 
-    pub(crate) fn size(&self, digest: &Digest) -> Option<usize> {
+    pub(super) fn size(&self, digest: &Digest) -> Option<usize> {
         self.items.get(digest).map(|(bytes, ..)| bytes.len())
     }
 
     /// Whether the item came from the local node.
-    pub(crate) fn is_given(&self, digest: &Digest) -> bool {
+    pub(super) fn is_given(&self, digest: &Digest) -> bool {
         self.items.get(digest).is_some_and(|(_, given, _)| *given)
     }
 
-    pub(crate) fn digests(&self) -> impl Iterator<Item = &Digest> {
+    pub(super) fn digests(&self) -> impl Iterator<Item = &Digest> {
         self.items.keys()
     }
 

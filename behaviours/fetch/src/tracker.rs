@@ -4,14 +4,14 @@ use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use opus_core::{Contact, NodeId, Time};
 
-use super::{
+use crate::{
     command::HostingTerms,
     ctx::SpreadCtx,
     wire::{Holder, HolderDuty, HolderRoster, ROSTER_MAX},
 };
 
 /// Interval between the reports of a spare.
-pub(super) const SPARE_INTERVAL: Duration = Duration::from_secs(300);
+pub(crate) const SPARE_INTERVAL: Duration = Duration::from_secs(300);
 /// A holder is replaced after this silence: two lost reports.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(12);
 /// Time in which nodes learn of a root or a release, dial the root and report.
@@ -24,7 +24,7 @@ const DIALS_MAX: usize = 16;
 const REJECTIONS_MAX: usize = 3;
 
 #[derive(Debug)]
-pub(super) struct HolderTable {
+pub(crate) struct HolderTable {
     rows: BTreeMap<NodeId, HolderRow>,
     started: Time,
 }
@@ -40,7 +40,7 @@ struct HolderRow {
 }
 
 impl HolderTable {
-    pub(super) const fn new(now: Time) -> Self {
+    pub(crate) const fn new(now: Time) -> Self {
         Self {
             rows: BTreeMap::new(),
             started: now,
@@ -48,7 +48,7 @@ impl HolderTable {
     }
 
     /// Records a report. Returns whether its node must keep a copy.
-    pub(super) fn on_report(
+    pub(crate) fn on_report(
         &mut self,
         now: Time,
         terms: &HostingTerms,
@@ -129,7 +129,7 @@ impl HolderTable {
 
     /// Spares report rarely, and many may have left. While a recruit has no connection, this dials
     /// several, and the first that answers takes its place.
-    pub(super) fn find_live_spares(&mut self, ctx: &mut SpreadCtx) {
+    pub(crate) fn find_live_spares(&mut self, ctx: &mut SpreadCtx) {
         for (node, row) in &mut self.rows {
             row.is_connected = *node == ctx.me.id || ctx.connected.contains(node);
         }
@@ -147,13 +147,13 @@ impl HolderTable {
     }
 
     /// The chosen nodes that do not know it yet.
-    pub(super) fn recruits(&self) -> impl Iterator<Item = &Contact> {
+    pub(crate) fn recruits(&self) -> impl Iterator<Item = &Contact> {
         let rows = self.rows.values();
         rows.filter(|it| it.is_chosen && it.holder.duty != HolderDuty::Copy)
             .map(|it| &it.holder.contact)
     }
 
-    pub(super) fn roster(&self, now: Time, terms: &HostingTerms) -> HolderRoster {
+    pub(crate) fn roster(&self, now: Time, terms: &HostingTerms) -> HolderRoster {
         let mut rows: Vec<_> = self.rows.values().collect();
         rows.sort_by_key(|it| (it.duty(), it.joined));
         let listed = rows.into_iter().take(ROSTER_MAX);

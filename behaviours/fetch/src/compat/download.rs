@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, Time};
 
-use crate::wire::PART_BYTES;
+use crate::PART_BYTES;
 
 /// Maximum number of queued sources. Overflow: the newest is ignored.
 const SOURCES_MAX: usize = 8;
@@ -18,10 +18,10 @@ const WINDOW: usize = 4;
 
 /// The sources of an item, and the transfer from the current source.
 #[derive(Clone, Debug)]
-pub(crate) struct Download {
-    pub(crate) started: Time,
+pub(super) struct Download {
+    pub(super) started: Time,
     /// Peers whose connections are held for this download.
-    pub(crate) dialled: BTreeSet<NodeId>,
+    pub(super) dialled: BTreeSet<NodeId>,
     sources: VecDeque<(NodeId, usize)>,
     /// Sources already used. Each gets one attempt, so a stalling peer cannot delay the download
     /// twice. Overflow: no further source is accepted.
@@ -42,7 +42,7 @@ struct Transfer {
 }
 
 impl Download {
-    pub(crate) fn new(now: Time) -> Self {
+    pub(super) fn new(now: Time) -> Self {
         Self {
             started: now,
             dialled: BTreeSet::new(),
@@ -53,7 +53,7 @@ impl Download {
     }
 
     /// Queues a peer that offers the item with a size of `bytes`.
-    pub(crate) fn add_source(&mut self, from: NodeId, bytes: usize) {
+    pub(super) fn add_source(&mut self, from: NodeId, bytes: usize) {
         let known = self.sources.iter().any(|(source, _)| *source == from);
         let known = known || self.tried.contains(&from) || self.tried.len() >= TRIED_MAX;
         if !known && self.sources.len() < SOURCES_MAX {
@@ -62,19 +62,19 @@ impl Download {
     }
 
     /// The current source.
-    pub(crate) fn source(&self) -> Option<NodeId> {
+    pub(super) fn source(&self) -> Option<NodeId> {
         self.transfer.as_ref().map(|transfer| transfer.from)
     }
 
     /// Time of the last progress, or the start of the download if there is no source.
-    pub(crate) fn last_progress(&self) -> Time {
+    pub(super) fn last_progress(&self) -> Time {
         self.transfer
             .as_ref()
             .map_or(self.started, |it| it.last_progress)
     }
 
     /// Restarts the transfer with the next source, and returns that source.
-    pub(crate) fn next_source(&mut self, now: Time) -> Option<NodeId> {
+    pub(super) fn next_source(&mut self, now: Time) -> Option<NodeId> {
         self.transfer = self.sources.pop_front().map(|(from, bytes)| Transfer {
             from,
             bytes,
@@ -87,13 +87,13 @@ impl Download {
     }
 
     /// Removes a disconnected peer. Returns whether it was the current source.
-    pub(crate) fn on_disconnected(&mut self, peer: NodeId) -> bool {
+    pub(super) fn on_disconnected(&mut self, peer: NodeId) -> bool {
         self.sources.retain(|(source, _)| *source != peer);
         self.source() == Some(peer)
     }
 
     /// The parts to request now. With `again`, unanswered requests are repeated.
-    pub(crate) fn next_parts(&mut self, again: bool) -> Vec<u32> {
+    pub(super) fn next_parts(&mut self, again: bool) -> Vec<u32> {
         let Some(transfer) = &mut self.transfer else {
             return Vec::new();
         };
@@ -111,7 +111,7 @@ impl Download {
     }
 
     /// Stores a part, and returns the item once it is complete. Unexpected parts are ignored.
-    pub(crate) fn on_part(
+    pub(super) fn on_part(
         &mut self,
         now: Time,
         from: NodeId,

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use opus_core::{NodeId, OverlayId, Time};
 use rand::RngExt as _;
 
-use super::{
+use crate::{
     command::{Event, HostingTerms},
     ctx::SpreadCtx,
     tracker::{HolderTable, SPARE_INTERVAL},
@@ -28,8 +28,8 @@ const LOGS_MAX: usize = 256;
 #[derive(Debug)]
 pub struct Holding {
     app: OverlayId,
-    pub(super) terms: HostingTerms,
-    pub(super) transfer: PieceTransfer,
+    pub(crate) terms: HostingTerms,
+    pub(crate) transfer: PieceTransfer,
     /// Present at the root.
     table: Option<HolderTable>,
     keeps_copy: bool,
@@ -46,7 +46,7 @@ pub struct Holding {
 }
 
 impl Holding {
-    pub(super) fn new(ctx: &mut SpreadCtx, app: OverlayId, terms: HostingTerms) -> Self {
+    pub(crate) fn new(ctx: &mut SpreadCtx, app: OverlayId, terms: HostingTerms) -> Self {
         let mut holding = Self {
             app,
             transfer: PieceTransfer::new(ctx.now, app, terms.manifest, terms.origin),
@@ -106,7 +106,7 @@ impl Holding {
         self.roster.as_ref()
     }
 
-    pub(super) fn set_terms(&mut self, ctx: &mut SpreadCtx, terms: HostingTerms) {
+    pub(crate) fn set_terms(&mut self, ctx: &mut SpreadCtx, terms: HostingTerms) {
         let old_root = self.root();
         let old = std::mem::replace(&mut self.terms, terms);
         let HostingTerms {
@@ -121,7 +121,7 @@ impl Holding {
         self.keeps_copy &= self.terms.allows(ctx.me.id);
     }
 
-    pub(super) fn poll(&mut self, ctx: &mut SpreadCtx) {
+    pub(crate) fn poll(&mut self, ctx: &mut SpreadCtx) {
         let own = self.own_report(ctx);
         if self.root() == Some(ctx.me.id) {
             let table = self.table.get_or_insert(HolderTable::new(ctx.now));
@@ -153,13 +153,13 @@ impl Holding {
         self.transfer.poll(ctx, &sources);
     }
 
-    pub(super) fn on_connected(&mut self, peer: NodeId) {
+    pub(crate) fn on_connected(&mut self, peer: NodeId) {
         if self.root() == Some(peer) && !self.is_answered() {
             self.last_report = None;
         }
     }
 
-    pub(super) fn on_message(&mut self, ctx: &mut SpreadCtx, from: NodeId, subject: Subject) {
+    pub(crate) fn on_message(&mut self, ctx: &mut SpreadCtx, from: NodeId, subject: Subject) {
         match subject {
             Subject::Report(holder) => {
                 let Some(table) = self.table.as_mut().filter(|_| holder.contact.id == from) else {
@@ -197,7 +197,7 @@ impl Holding {
         }
     }
 
-    pub(super) fn own_report(&self, ctx: &SpreadCtx) -> Holder {
+    pub(crate) fn own_report(&self, ctx: &SpreadCtx) -> Holder {
         let mut own = Holder {
             contact: ctx.me.clone(),
             duty: self.duty(),

@@ -7,7 +7,7 @@ use std::{
 
 use opus_core::{Contact, Lane, NodeId, Output, OverlayId, Rng, Time};
 
-use super::{
+use crate::{
     command::Event,
     wire::{Message, Subject, TransferStep},
 };
@@ -18,20 +18,20 @@ const HOLD: Duration = Duration::from_secs(6);
 const RECEIVERS_MAX: usize = 32;
 
 #[derive(Debug)]
-pub(super) struct SpreadCtx {
-    pub(super) me: Contact,
-    pub(super) now: Time,
-    pub(super) rng: Rng,
-    pub(super) outputs: VecDeque<Output<Message, Event>>,
+pub(crate) struct SpreadCtx {
+    pub(crate) me: Contact,
+    pub(crate) now: Time,
+    pub(crate) rng: Rng,
+    pub(crate) outputs: VecDeque<Output<Message, Event>>,
     /// Bounded by the node's limit on connections.
-    pub(super) connected: BTreeSet<NodeId>,
+    pub(crate) connected: BTreeSet<NodeId>,
     /// Dialled peers, and when they are released. Bounded by the rosters.
     dialled: BTreeMap<NodeId, Time>,
     receivers: BTreeMap<NodeId, Time>,
 }
 
 impl SpreadCtx {
-    pub(super) fn new(me: NodeId, rng: Rng) -> Self {
+    pub(crate) fn new(me: NodeId, rng: Rng) -> Self {
         Self {
             me: Contact::bare(me),
             now: Time::ZERO,
@@ -43,11 +43,11 @@ impl SpreadCtx {
         }
     }
 
-    pub(super) fn emit(&mut self, event: Event) {
+    pub(crate) fn emit(&mut self, event: Event) {
         self.outputs.push_back(Output::Event(event));
     }
 
-    pub(super) fn send(&mut self, to: NodeId, app: OverlayId, subject: Subject) {
+    pub(crate) fn send(&mut self, to: NodeId, app: OverlayId, subject: Subject) {
         let is_part = matches!(subject, Subject::Transfer(_, TransferStep::Part(..)));
         let lane = if is_part { Lane::Bulk } else { Lane::Control };
         if self.connected.contains(&to) {
@@ -57,7 +57,7 @@ impl SpreadCtx {
     }
 
     /// Dials a peer or keeps its connection. Returns whether it is connected.
-    pub(super) fn reach(&mut self, peer: &Contact) -> bool {
+    pub(crate) fn reach(&mut self, peer: &Contact) -> bool {
         let is_connected = self.connected.contains(&peer.id);
         let is_new = !self.dialled.contains_key(&peer.id);
         if is_new {
@@ -71,7 +71,7 @@ impl SpreadCtx {
     }
 
     /// Returns whether `peer` may receive a piece now.
-    pub(super) fn admit_receiver(&mut self, peer: NodeId) -> bool {
+    pub(crate) fn admit_receiver(&mut self, peer: NodeId) -> bool {
         let has_room = self.receivers.len() < RECEIVERS_MAX || self.receivers.contains_key(&peer);
         if has_room {
             self.receivers.insert(peer, self.now + HOLD);
@@ -80,7 +80,7 @@ impl SpreadCtx {
     }
 
     /// Releases unused connections. Returns whether any is left.
-    pub(super) fn expire(&mut self) -> bool {
+    pub(crate) fn expire(&mut self) -> bool {
         self.receivers.retain(|_, until| *until > self.now);
         self.dialled.retain(|&peer, until| {
             self.outputs

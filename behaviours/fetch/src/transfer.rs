@@ -12,14 +12,12 @@ use bytes::Bytes;
 use opus_core::{Contact, NodeId, Offence, Output, OverlayId, Time};
 use rand::RngExt as _;
 
-use super::{
+use crate::{
+    Digest,
     command::{Event, PieceRef},
     ctx::SpreadCtx,
-    wire::{Subject, TransferStep},
-};
-use crate::{
     manifest::{PIECE_BYTES, Piece},
-    wire::{Digest, PART_BYTES},
+    wire::{PART_BYTES, Subject, TransferStep},
 };
 
 /// Maximum bytes requested from one source. At a round trip of 100 ms, this gives 80 Mbit/s.
@@ -44,15 +42,15 @@ const UNWRITTEN_BYTES_MAX: usize = 2 * WINDOW_BYTES_MAX;
 const SET_MAX: usize = 32;
 
 #[derive(Debug)]
-pub(super) struct PieceTransfer {
+pub(crate) struct PieceTransfer {
     app: OverlayId,
     manifest: Digest,
     origin: NodeId,
     /// Each piece, and whether it is on disk. The size of the index is 0 until it has arrived.
     pieces: Vec<(Piece, bool)>,
-    pub(super) missing: usize,
-    pub(super) bytes: u64,
-    pub(super) last_progress: Time,
+    pub(crate) missing: usize,
+    pub(crate) bytes: u64,
+    pub(crate) last_progress: Time,
     sources: BTreeMap<NodeId, PieceSource>,
     liars: BTreeSet<NodeId>,
     urgent: BTreeSet<usize>,
@@ -79,7 +77,7 @@ struct PieceSource {
 }
 
 impl PieceTransfer {
-    pub(super) const fn new(now: Time, app: OverlayId, manifest: Digest, origin: NodeId) -> Self {
+    pub(crate) const fn new(now: Time, app: OverlayId, manifest: Digest, origin: NodeId) -> Self {
         Self {
             app,
             manifest,
@@ -96,7 +94,7 @@ impl PieceTransfer {
         }
     }
 
-    pub(super) fn set_inventory(&mut self, now: Time, pieces: Vec<(Piece, bool)>) {
+    pub(crate) fn set_inventory(&mut self, now: Time, pieces: Vec<(Piece, bool)>) {
         *self = Self {
             missing: pieces.iter().filter(|it| !it.1).count(),
             bytes: pieces
@@ -111,7 +109,7 @@ impl PieceTransfer {
     }
 
     /// Asks the other holders for their offers, while pieces are missing.
-    pub(super) fn poll(&mut self, ctx: &mut SpreadCtx, holders: &[&Contact]) {
+    pub(crate) fn poll(&mut self, ctx: &mut SpreadCtx, holders: &[&Contact]) {
         let now = ctx.now;
         self.withheld.retain(|_, at| now - *at < WITHHELD);
         self.unwritten.retain(|_, at| now - *at < SILENCE_MAX);
@@ -139,7 +137,7 @@ impl PieceTransfer {
         }
     }
 
-    pub(super) fn on_step(&mut self, ctx: &mut SpreadCtx, from: NodeId, step: TransferStep) {
+    pub(crate) fn on_step(&mut self, ctx: &mut SpreadCtx, from: NodeId, step: TransferStep) {
         match (step, self.sources.get_mut(&from)) {
             (TransferStep::Ask, _) => {
                 let mut offers = vec![0_u8; self.pieces.len().div_ceil(8)];
@@ -189,7 +187,7 @@ impl PieceTransfer {
         }
     }
 
-    pub(super) fn send_piece(
+    pub(crate) fn send_piece(
         &self,
         ctx: &mut SpreadCtx,
         to: NodeId,
@@ -205,7 +203,7 @@ impl PieceTransfer {
         }
     }
 
-    pub(super) fn on_written(&mut self, ctx: &mut SpreadCtx, number: usize) {
+    pub(crate) fn on_written(&mut self, ctx: &mut SpreadCtx, number: usize) {
         self.unwritten.remove(&number);
         self.urgent.remove(&number);
         if let Some((piece, is_stored @ false)) = self.pieces.get_mut(number) {
@@ -217,7 +215,7 @@ impl PieceTransfer {
         self.request_from_all(ctx);
     }
 
-    pub(super) fn need(&mut self, ctx: &mut SpreadCtx, digest: Digest) {
+    pub(crate) fn need(&mut self, ctx: &mut SpreadCtx, digest: Digest) {
         let Some(number) = self.pieces.iter().position(|it| it.0.digest == digest) else {
             return;
         };
