@@ -7,7 +7,8 @@
 //! each one. The *origin*, where the owner has deployed, also collects the replicas' output.
 //!
 //! The machine, [`Spread`], keeps no content. The node's store reads and writes the pieces, which a
-//! [`manifest`] lists. [`compat`] has version 1 of the protocol.
+//! [`manifest`] lists. [`CopyProgress`] and [`ReleaseChoice`] make the decisions about each copy.
+//! [`compat`] has version 1 of the protocol.
 //!
 //! Weaknesses: the root is trusted with the roster, and each node with its report. A node can
 //! claim a copy that it does not keep. Copies go to the first nodes that report, wherever they are.
@@ -26,6 +27,7 @@ mod digest;
 mod holding;
 mod machine;
 pub mod manifest;
+mod progress;
 #[cfg(test)]
 mod tests;
 mod tracker;
@@ -39,6 +41,7 @@ pub use crate::{
     digest::Digest,
     holding::Holding,
     machine::Spread,
+    progress::{CopyFacts, CopyProgress, DiskCommand},
     transfer::WINDOW_BYTES_MAX,
     wire::{Holder, HolderDuty, HolderRoster, HolderState, Message, PART_BYTES},
 };

@@ -28,6 +28,7 @@ use crate::{
 };
 
 mod durable;
+mod load;
 mod local_copy;
 mod upload;
 

@@ -1,4 +1,6 @@
 //! This node's copy of one application: its files, its room and the release that it can serve.
+//!
+//! [`CopyProgress`] and [`ReleaseChoice`] decide. This file does the work on the disk.
 
 use std::{collections::BTreeSet, fs, io, path::PathBuf, time::Duration};
 
@@ -6,11 +8,14 @@ use bytes::Bytes;
 use opus_apps::{ContentKind, Precedence, Release};
 use opus_content::PieceDir;
 use opus_core::Time;
-use opus_fetch::{Digest, HolderDuty, HolderState, ReleaseChoice, manifest::Piece};
-use opus_ipc::message::ContentReport;
+use opus_fetch::{
+    CopyFacts, CopyProgress, Digest, DiskCommand, HolderDuty, HolderState, ReleaseChoice,
+    manifest::Piece,
+};
 
 use super::{
     durable::DurableReleases,
+    load::{LoadSamples, SAMPLE_TIME},
     upload::{PendingUpload, UPLOAD_TIME},
 };
 use crate::{
@@ -19,16 +24,8 @@ use crate::{
     runtime::content::HostedApp,
 };
 
-/// A copy that is no longer needed stays this long, since demand may return.
-const CACHE_TIME: Duration = Duration::from_secs(300);
-/// A copy that the node must not hold stays this long, while its replica stops.
-const STOP_TIME: Duration = Duration::from_secs(1);
 /// A complete copy waits this long for a spec that the disk has lost.
 const ORPHAN_TIME: Duration = Duration::from_secs(7 * 86_400);
-/// Delay before the next attempt after a problem with the disk or the manifest.
-const RETRY_TIME: Duration = Duration::from_secs(15);
-/// The period of a replica's rates. It counts as stopped after this time without a report.
-const SAMPLE_TIME: Duration = Duration::from_secs(2);
 /// Room for machine code, as a multiple of the component's size.
 const COMPILED_FACTOR: u64 = 3;
 
@@ -43,24 +40,15 @@ pub(super) struct LocalCopy {
     pub(super) promised_bytes: u64,
     /// The version of the spec at the last poll.
     version: Precedence,
-    /// What the machine's inventory lists.
-    listed: Option<ListedPart>,
+    progress: CopyProgress,
     choice: ReleaseChoice<Release>,
     durable: DurableReleases,
     /// The releases that the last sweep has kept, and the one that was in service.
     swept: Option<Vec<Option<Digest>>>,
-    problem: Option<(Time, String)>,
     kept_until: Time,
     upload: PendingUpload,
     watched_until: Time,
-    /// The replica's totals at the start of the last period and of the current one.
-    samples: [(Time, ContentReport); 2],
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum ListedPart {
-    Manifest,
-    Files,
+    load: LoadSamples,
 }
 
 impl LocalCopy {
@@ -75,14 +63,13 @@ impl LocalCopy {
             dir,
             promised_bytes: 0,
             version: Precedence::default(),
-            listed: None,
+            progress: CopyProgress::default(),
             choice: ReleaseChoice::NONE,
             swept: None,
-            problem: None,
             kept_until,
             upload: PendingUpload::default(),
             watched_until: now,
-            samples: Default::default(),
+            load: LoadSamples::default(),
         }
     }
 
@@ -92,6 +79,7 @@ impl LocalCopy {
         // After an error, the next poll deletes the upload.
         let mut upload = std::mem::take(&mut self.upload);
         self.swept = None;
+
         let digests: Vec<_> = pieces.iter().map(|piece| Digest::of(piece)).collect();
         for (piece, digest) in pieces.iter().zip(&digests) {
             if self.read(digest).is_none() {
@@ -103,6 +91,7 @@ impl LocalCopy {
                 self.write(piece)?;
             }
         }
+
         fs::create_dir_all(self.dir.path())?;
         fs::write(self.dir.path().join(UPLOADED_FILE), [])?;
         self.is_uploaded = true;
@@ -114,12 +103,15 @@ impl LocalCopy {
 
     /// Stores a piece from a peer, and returns whether that has succeeded.
     pub(super) fn receive(&mut self, now: Time, piece: &[u8]) -> bool {
-        if self.listed.is_some()
-            && let Err(error) = self.write(piece)
-        {
-            self.fail(now, format!("cannot write to its disk: {error}"));
+        if !self.progress.is_listed() {
+            return false;
         }
-        self.listed.is_some() && self.problem.is_none()
+
+        if let Err(error) = self.write(piece) {
+            self.progress
+                .fail(now, format!("cannot write to its disk: {error}"));
+        }
+        self.progress.problem().is_none()
     }
 
     /// Reads a piece. Deletes a damaged one.
@@ -141,7 +133,8 @@ impl LocalCopy {
 
     pub(super) fn evict(&mut self, now: Time) {
         self.delete();
-        self.fail(now, "its limits.disk is exceeded".to_owned());
+        self.progress
+            .fail(now, "its limits.disk is exceeded".to_owned());
     }
 
     /// Deletes the files if their time is over. Returns whether any are left.
@@ -160,61 +153,44 @@ impl LocalCopy {
         run: &RunState,
         room: &mut u64,
     ) -> Option<Vec<(Piece, bool)>> {
-        let is_new = std::mem::replace(&mut self.version, app.version) != app.version;
-        let is_needed = app.duty.is_some_and(|it| it < HolderDuty::Spare);
-        if is_new
-            && now < self.upload.until
-            && (self.listed.is_some() || app.terms.duty == HolderDuty::Origin)
-        {
-            self.claim_upload(now, app);
-        }
-        self.renew(now, app, is_needed);
-        if !is_needed {
-            self.choice.pause();
-        }
-        let current = app.content.current;
-        if is_new {
-            self.choose_listed(app);
-        }
-        self.choice
-            .on_result(now, current, run.result(app.terms.manifest));
-        self.problem.take_if(|it| is_new || it.0 <= now);
-        let mut inventory = None;
-        if is_new || !is_needed || self.problem.is_some() {
-            inventory = self.listed.take().map(|_| Vec::new());
-            *room = room.saturating_add(std::mem::take(&mut self.promised_bytes));
-        }
-        let is_due = match self.listed {
-            Some(ListedPart::Manifest) if app.is_complete => true,
-            // The owner may have uploaded what was missing.
-            Some(_) => !app.is_complete && now < self.upload.until,
-            None => is_needed && self.problem.is_none(),
+        let mut facts = CopyFacts {
+            now,
+            is_new_spec: self.version != app.version,
+            duty: app.duty,
+            is_origin: app.terms.duty == HolderDuty::Origin,
+            upload_until: self.upload.until,
         };
-        if is_due {
-            match self.list(now, app, run, room) {
-                Ok(pieces) => inventory = Some(pieces),
-                Err(problem) => self.fail(now, problem),
+        self.version = app.version;
+        self.kept_until = facts.expiry(self.kept_until, self.is_fallback(app));
+        self.review_choice(&facts, app, run);
+
+        let mut inventory = None;
+        self.progress.begin_poll(&facts, app.is_complete);
+        while let Some(command) = self.progress.poll_command(&facts) {
+            match command {
+                DiskCommand::ClaimUpload => {
+                    self.claim_upload(now, app);
+                    facts.upload_until = self.upload.until;
+                }
+                DiskCommand::Withdraw => {
+                    inventory = Some(Vec::new());
+                    *room = room.saturating_add(std::mem::take(&mut self.promised_bytes));
+                }
+                DiskCommand::List => match self.list(now, app, run, room) {
+                    Ok(pieces) => inventory = Some(pieces),
+                    Err(problem) => self.progress.fail(now, problem),
+                },
+                DiskCommand::Secure => self.secure(now, app, run),
+                DiskCommand::Offer => self.offer(now, app, run),
             }
         }
-        let is_complete = inventory
-            .as_ref()
-            .map_or(app.is_complete, |all| all.iter().all(|it| it.1));
-        if is_complete && self.listed == Some(ListedPart::Files) && self.problem.is_none() {
-            self.secure(now, app, run);
-        }
-        let is_listed = self.listed == Some(ListedPart::Files) && self.problem.is_none();
-        if is_listed {
-            self.sweep(now, app, run);
-            self.choice.offer(current, is_complete, app.is_urgent);
-            // A runner that has prepared an earlier release keeps it by itself.
-            if run.serving.is_none() && run.failure.is_some() {
-                self.fall_back(app);
-            }
-        }
+        self.settle_promise(app, run);
+
         app.terms.has_content = self.used_bytes > 0;
         app.terms.is_watched = now < self.watched_until;
-        app.terms.state = self.state(now, app, run, is_listed && is_complete);
-        if self.used_bytes == 0 && !is_needed && current.bytes > *room {
+        app.terms.state = self.state(now, run);
+        let current = app.content.current;
+        if self.used_bytes == 0 && !facts.is_needed() && current.bytes > *room {
             app.terms.state.problem = Some(lacks_room(current.bytes, *room));
         }
         inventory
@@ -232,21 +208,26 @@ impl LocalCopy {
         })
     }
 
-    /// Sets the time for which the files stay.
-    fn renew(&mut self, now: Time, app: &HostedApp, is_needed: bool) {
-        // An update from another node may fail, and this may be the only copy to return to.
+    /// Whether this may be the only copy to return to, if an update from another node fails.
+    fn is_fallback(&self, app: &HostedApp) -> bool {
         let mut listed = app.content.fallbacks();
-        let is_fallback = self.is_uploaded
+        self.is_uploaded
             && app.may_keep_upload
-            && listed.any(|release| Some(Digest(release.manifest)) == self.durable.complete());
+            && listed.any(|release| Some(Digest(release.manifest)) == self.durable.complete())
+    }
 
-        // The machine learns of a new origin only with this poll.
-        self.kept_until = if is_needed || is_fallback || app.terms.duty == HolderDuty::Origin {
-            now + CACHE_TIME
-        } else {
-            self.kept_until
-                .min(now + app.duty.map_or(STOP_TIME, |_| CACHE_TIME))
-        };
+    /// Applies the duty, the spec and the runner's result to the choice of a release.
+    fn review_choice(&mut self, facts: &CopyFacts, app: &HostedApp, run: &RunState) {
+        if !facts.is_needed() {
+            self.choice.pause();
+        }
+        if facts.is_new_spec {
+            self.choose_listed(app);
+        }
+
+        let result = run.result(app.terms.manifest);
+        self.choice
+            .on_result(facts.now, app.content.current, result);
     }
 
     fn claim_upload(&mut self, now: Time, app: &HostedApp) {
@@ -264,7 +245,19 @@ impl LocalCopy {
         let current = app.content.current;
         let works = current.kind == ContentKind::Site || run.serving == Some(app.terms.manifest);
         if let Err(error) = self.durable.secure(&self.dir, current, works) {
-            self.fail(now, format!("cannot write to its disk: {error}"));
+            self.progress
+                .fail(now, format!("cannot write to its disk: {error}"));
+        }
+    }
+
+    fn offer(&mut self, now: Time, app: &HostedApp, run: &RunState) {
+        self.sweep(now, app, run);
+        self.choice
+            .offer(app.content.current, self.progress.is_whole(), app.is_urgent);
+
+        // A runner that has prepared an earlier release keeps it by itself.
+        if run.serving.is_none() && run.failure.is_some() {
+            self.fall_back(app);
         }
     }
 
@@ -302,6 +295,7 @@ impl LocalCopy {
         if needed > 0 {
             self.fall_back(app);
         }
+
         let limit = room.saturating_add(self.used_bytes + std::mem::take(&mut self.promised_bytes));
         if let Some(manifest) = &inventory.manifest {
             if manifest.files().iter().map(|it| it.bytes).sum::<u64>() != release.bytes {
@@ -315,6 +309,7 @@ impl LocalCopy {
                 needed += COMPILED_FACTOR * release.bytes;
             }
         }
+
         let missing = inventory
             .pieces
             .iter()
@@ -331,11 +326,8 @@ impl LocalCopy {
             .checked_sub(needed)
             .ok_or_else(|| lacks_room(needed, free))?;
         self.promised_bytes = needed;
-        self.listed = Some(
-            inventory
-                .manifest
-                .map_or(ListedPart::Manifest, |_| ListedPart::Files),
-        );
+        self.progress
+            .on_listed(&inventory.pieces, inventory.manifest.is_some());
         Ok(inventory.pieces)
     }
 
@@ -358,35 +350,29 @@ impl LocalCopy {
         }
     }
 
-    fn state(&mut self, now: Time, app: &HostedApp, run: &RunState, is_whole: bool) -> HolderState {
-        if now - self.samples[1].0 >= SAMPLE_TIME {
-            self.samples[0] = std::mem::replace(&mut self.samples[1], (now, run.totals.clone()));
-        }
+    /// Frees the promised room when neither pieces nor machine code will be added.
+    fn settle_promise(&mut self, app: &HostedApp, run: &RunState) {
         let has_result =
             run.result(app.terms.manifest).is_some() || self.choice.rejection().is_some();
-        if is_whole && (has_result || !app.must_attach) {
+        if self.progress.is_whole() && (has_result || !app.must_attach) {
             self.promised_bytes = 0;
         }
-        let [(begin, old), (end, new)] = &self.samples;
-        let requests = new.requests.saturating_sub(old.requests);
-        let report = run.report.as_ref().filter(|it| now - it.0 < SAMPLE_TIME);
-        let problem = self
-            .problem
+    }
+
+    fn state(&mut self, now: Time, run: &RunState) -> HolderState {
+        self.load.sample(now, &run.totals);
+
+        let report = run
+            .report
             .as_ref()
-            .map(|it| &it.1)
-            .or(self.choice.rejection());
+            .filter(|(at, _)| now - *at < SAMPLE_TIME);
         HolderState {
-            is_whole,
+            is_whole: self.progress.is_whole(),
             // A running replica switches a moment after the runner.
-            serving: report.map_or(run.serving, |it| it.1.manifest.parse().ok()),
-            problem: problem.cloned(),
+            serving: report.map_or(run.serving, |(_, report)| report.manifest.parse().ok()),
+            problem: self.progress.problem().or(self.choice.rejection()).cloned(),
             is_running: report.is_some(),
-            rate: requests.saturating_mul(60_000_000)
-                / (end.as_micros() - begin.as_micros()).max(1),
-            latency_us: new.latency_us.saturating_sub(old.latency_us) / requests.max(1),
-            requests: new.requests,
-            errors: new.errors,
-            lines: 0,
+            ..self.load.figures()
         }
     }
 
@@ -397,10 +383,6 @@ impl LocalCopy {
         self.used_bytes += bytes;
         self.promised_bytes = self.promised_bytes.saturating_sub(bytes);
         Ok(())
-    }
-
-    fn fail(&mut self, now: Time, problem: String) {
-        self.problem = Some((now + RETRY_TIME, problem));
     }
 
     fn delete(&mut self) {
