@@ -44,23 +44,16 @@ pub(crate) fn lossy(from: usize, to: usize, loss: f64) -> Link {
     }
 }
 
-/// Reads a data set from `OPUS_DATA`. If it is missing, prints SKIP, or fails under
-/// `OPUS_REQUIRE_DATA=1`.
-pub(crate) fn data(name: &str) -> Option<String> {
+/// Reads a data set from `OPUS_DATA`. Panics if it is missing.
+pub(crate) fn data(name: &str) -> String {
     let root = env::var_os("OPUS_DATA").map_or_else(
         || PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/data")),
         PathBuf::from,
     );
     let path = root.join(name);
-    match fs::read_to_string(&path) {
-        Ok(text) => Some(text),
-        Err(error) => {
-            let required = env::var_os("OPUS_REQUIRE_DATA").is_some_and(|value| value == "1");
-            assert!(!required, "{} is required: {error}", path.display());
-            println!("SKIP: {}: {error}", path.display());
-            None
-        }
-    }
+    fs::read_to_string(&path).unwrap_or_else(|error| {
+        panic!("this test needs {}; set OPUS_DATA: {error}", path.display())
+    })
 }
 
 /// Nodes drawn in a square of 100 ms.

@@ -33,7 +33,7 @@ const FAR: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 2);
 const INSIDE: &str = "CHANNELS_TEST_IN_NAMESPACE";
 
 #[tokio::test]
-#[ignore = "takes five minutes of real time on an idle machine, and needs `unshare`"]
+#[ignore = "long: five minutes of real time on an idle machine; needs routers"]
 async fn copies_cut_late_frames_over_kernel_tcp() {
     if std::env::var_os(INSIDE).is_none() {
         let inside = Command::new("unshare")

@@ -18,6 +18,14 @@ use tokio::{
 /// The program under test.
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_opus-node");
 
+/// Panics unless the program of another crate is next to [`PROGRAM`].
+pub(crate) fn require_built(name: &str) {
+    assert!(
+        Path::new(PROGRAM).with_file_name(name).exists(),
+        "this test needs {name}; run `cargo test --workspace --no-run`"
+    );
+}
+
 #[derive(Debug)]
 pub(crate) struct Bench(opus_harness::Bench);
 

@@ -185,16 +185,19 @@ async fn check(start: &str, flags: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces; only waits"]
 async fn closed_network_exposes_nothing() {
     check("create", "").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces; only waits"]
 async fn network_with_a_shared_key_exposes_nothing() {
     check("run --psk-file psk", "").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces; only waits"]
 async fn private_service_exposes_nothing() {
     check("run", "--private").await;
 }

@@ -1,12 +1,9 @@
 //! Installs the Python and JavaScript clients outside the checkout, and runs their own tests
 //! against this node and the released ones. The tutorial installs them from their folders.
-//!
-//! The tests print SKIP without the interpreter or its registry, and fail instead under
-//! `OPUS_REQUIRE_CLIENTS`.
 
 pub(crate) mod shell;
 
-use self::shell::{HAS_NODE_JS, HAS_PYTHON, is_available, run};
+use self::shell::{HAS_NODE_JS, HAS_PYTHON, require, run};
 use super::bench::{Bench, Release};
 
 /// Runs `suite` against this node, and then against each released one.
@@ -25,11 +22,11 @@ async fn run_against_all_nodes(bench: &Bench, suite: &str) {
 }
 
 #[tokio::test]
+#[ignore = "needs releases, pip"]
 async fn python_wheel_passes_its_tests() {
     let bench = Bench::new();
-    if !is_available(&bench, HAS_PYTHON).await {
-        return;
-    }
+    require(&bench, HAS_PYTHON).await;
+
     let install = r#"
         python3 -m pip wheel -q --no-deps -w dist "$SRC/node/ipc/python"
         python3 -m pip install -q --target site dist/opus_ipc-*.whl
@@ -40,11 +37,11 @@ async fn python_wheel_passes_its_tests() {
 }
 
 #[tokio::test]
+#[ignore = "needs pip"]
 async fn python_client_installs_from_a_git_url() {
     let bench = Bench::new();
-    if !is_available(&bench, HAS_PYTHON).await {
-        return;
-    }
+    require(&bench, HAS_PYTHON).await;
+
     // A repository of its own holds the files as they are now, committed or not.
     let script = r#"
         unset "${!GIT_@}"
@@ -60,11 +57,11 @@ async fn python_client_installs_from_a_git_url() {
 }
 
 #[tokio::test]
+#[ignore = "needs releases, npm"]
 async fn javascript_package_passes_its_tests() {
     let bench = Bench::new();
-    if !is_available(&bench, HAS_NODE_JS).await {
-        return;
-    }
+    require(&bench, HAS_NODE_JS).await;
+
     let install = r#"
         echo '{}' > package.json
         npm pack "$SRC/node/ipc/js"

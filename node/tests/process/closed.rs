@@ -168,13 +168,24 @@ async fn expulsion_needs_the_key_and_ends_the_code() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
 async fn strangers_of_each_version_learn_nothing() {
+    assert_strangers_learn_nothing(Release::all().collect()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stranger_of_this_version_learns_nothing() {
+    assert_strangers_learn_nothing(Vec::new()).await;
+}
+
+/// The strangers are one node of this version, and one of each release.
+async fn assert_strangers_learn_nothing(releases: Vec<Release>) {
     let [host, outside] = [Bench::new(), Bench::new()];
     let first = start(&host, "create", TCP).await;
     host.deploy("n", "secret", "multicast", "").await;
     let flags = format!("--listen {TCP} --bootstrap {}", first.address("tcp").await);
     let mut strangers = Vec::new();
-    for release in Release::all() {
+    for release in releases {
         let name = format!("old{}", strangers.len());
         strangers.push(
             outside

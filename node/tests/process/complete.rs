@@ -300,6 +300,7 @@ async fn sink_without_a_position_gets_the_frames_of_its_absence() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases"]
 async fn released_node_receives_and_sends_with_a_delivery_table() {
     for release in Release::all() {
         let mut network = feed(2, "keep_s = 1\n").await;

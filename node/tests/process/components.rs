@@ -1,10 +1,6 @@
 //! Components run in their slots, isolated from the node and from each other.
 
-use std::{
-    fmt::Write as _,
-    fs,
-    path::{Path, PathBuf},
-};
+use std::{fmt::Write as _, fs, path::PathBuf};
 
 use opus_apps::{AppRef, SignedApp, Spec, owner_of};
 use opus_ipc::{
@@ -40,14 +36,6 @@ struct App {
 pub(crate) async fn port(node: &Node, app: &str) -> u16 {
     let line = wait_for_log(node, app, "listening on port ").await;
     line.rsplit(' ').next().unwrap().parse().unwrap()
-}
-
-fn has_python() -> bool {
-    let found = Path::new(PYTHON).exists();
-    if !found {
-        println!("SKIP: {PYTHON} is not installed");
-    }
-    found
 }
 
 fn app_ref(name: &str, key: u8) -> String {
@@ -304,6 +292,7 @@ async fn modified_program_does_not_run() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs /usr/bin/python3"]
 async fn service_answers_until_its_lease_ends() {
     let bench = Bench::new();
     let mut approved = Approved::new(&bench);
@@ -311,9 +300,8 @@ async fn service_answers_until_its_lease_ends() {
                    signal.signal(signal.SIGTERM, lambda *_: sys.exit(print('bye')))\n\
                    door = socket.socket(fileno=0)\n\
                    while True: door.accept()[0].sendall(b'here')\n";
-    if !has_python() {
-        return;
-    }
+    crate::bench::require_programs(&[PYTHON]);
+
     let script = format!("exec {PYTHON} -u -c \"{program}\"");
     let digest = approved.script("door", 1, &script).await;
     let other = approved.script("other", 1, "exec sleep 99").await;

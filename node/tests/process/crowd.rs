@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use super::{
-    bench::{Bench, Node, PROGRAM, ask_line, eventually, scaled, skip, until},
+    bench::{Bench, Node, PROGRAM, ask_line, eventually, require_built, scaled, until},
     market::users_node,
 };
 
@@ -246,10 +246,10 @@ impl Clients {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "measures time"]
 async fn slots_follow_a_crowd_and_its_requests_are_answered() {
-    if !Path::new(PROGRAM).with_file_name("kv").exists() {
-        return skip("CI", "opus-samples is not built");
-    }
+    require_built("kv");
+
     let count = std::env::var("OPUS_CROWD_NODES").ok();
     let count = count.and_then(|count| count.parse().ok()).unwrap_or(6);
     let bench = Bench::new();

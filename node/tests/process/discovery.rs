@@ -8,7 +8,7 @@ use std::{
 
 use tokio::process::{Child, Command};
 
-use super::bench::{Bench, Namespaces, Node, PROGRAM, QUIC, TCP, skip, until};
+use super::bench::{Bench, Namespaces, Node, PROGRAM, QUIC, TCP, until};
 
 /// Runs one node in each of two network namespaces, linked by a veth pair. The script stops both
 /// nodes when its standard input closes. They share its PID namespace, so killing it kills them
@@ -69,34 +69,29 @@ struct Hosts {
 }
 
 impl Hosts {
-    /// Prints the reason and returns `None` if the system does not permit namespaces.
-    async fn start() -> Option<Self> {
+    /// Panics if the system does not permit namespaces.
+    async fn start() -> Self {
         let bench = Bench::new();
         if let Some(why) = forbidden(&bench).await {
-            skip(
-                "OPUS_REQUIRE_NETNS",
-                &format!("no network namespaces here: {why}"),
-            );
-            return None;
+            panic!("this test needs network namespaces: {why}");
         }
         let nodes = ["left", "right"].map(|name| bench.unstarted(name, ""));
         let holder = isolated(&bench, TWO_HOSTS)
             .stdin(Stdio::piped())
             .spawn()
             .unwrap();
-        Some(Self {
+        Self {
             holder,
             nodes,
             bench,
-        })
+        }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces; only waits"]
 async fn two_nodes_find_each_other_by_mdns_alone() {
-    let Some(hosts) = Hosts::start().await else {
-        return;
-    };
+    let hosts = Hosts::start().await;
     let [left, right] = &hosts.nodes;
     let id = right.answers_elsewhere().await.peer_id;
     left.answers_elsewhere().await;

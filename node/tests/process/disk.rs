@@ -74,6 +74,7 @@ async fn data_directory_stays_within_a_limit_that_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces; only waits"]
 async fn full_disk_is_reported_and_loses_no_spec() {
     if !Namespaces::MOUNTS.enter().await {
         return;
@@ -105,6 +106,7 @@ async fn full_disk_is_reported_and_loses_no_spec() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces; only waits"]
 async fn doctor_notices_a_data_directory_that_became_read_only() {
     if !Namespaces::MOUNTS.enter().await {
         return;
@@ -137,6 +139,7 @@ async fn doctor_checks_the_files_of_the_node_that_answers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces; only waits"]
 async fn lack_of_inodes_is_named_and_still_allows_a_ban() {
     if !Namespaces::MOUNTS.enter().await {
         return;
@@ -163,6 +166,7 @@ async fn lack_of_inodes_is_named_and_still_allows_a_ban() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, a loop device"]
 async fn confirmed_copy_survives_a_power_cut() {
     if !Namespaces::MOUNTS_OF_ROOT.enter().await {
         return;
@@ -176,10 +180,9 @@ async fn confirmed_copy_survives_a_power_cut() {
             .is_ok_and(|status| status.success())
     };
     fs::create_dir_all(bench.path("n/d")).unwrap();
-    if !succeeds("mkfs.ext4", "-q image 64M").await || !succeeds("mount", "-o loop image n/d").await
-    {
-        return super::bench::skip("OPUS_REQUIRE_LOOP", "no ext4 on a loop device");
-    }
+    let is_mounted =
+        succeeds("mkfs.ext4", "-q image 64M").await && succeeds("mount", "-o loop image n/d").await;
+    assert!(is_mounted, "this test needs ext4 on a loop device");
 
     let mut holder = bench.local("n", "--set hosting=all").await;
     let owner = bench.join("a", &holder, "").await;

@@ -157,6 +157,7 @@ async fn reports_path_and_cut_of_a_udp_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "measures time"]
 async fn first_datagram_of_each_client_arrives_promptly() {
     let net = Fixture::start().await;
     let (_forward, at) = net.forward("b", "0:53/udp").await;
@@ -283,10 +284,8 @@ async fn rejects_bad_ports_and_listeners() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
 async fn carries_clients_through_a_released_node() {
-    if !Release::SECOND.is_available() {
-        return;
-    }
     let net = Fixture::start().await;
     let flags = format!(
         "--listen {TCP} --no-mdns --bootstrap {}",

@@ -290,6 +290,7 @@ async fn clients_fail_over_from_a_frozen_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases"]
 async fn tunnels_work_with_a_released_node_at_either_end() {
     for release in Release::all() {
         for released in ["a", "b"] {

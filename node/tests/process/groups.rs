@@ -152,6 +152,7 @@ async fn stalled_member_stops_only_its_own_direct_messages() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
 async fn released_node_gets_all_frames_that_it_supports() {
     for release in Release::all() {
         let mut network = Network::start(1, "multi-sender", GAME).await;

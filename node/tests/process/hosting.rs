@@ -66,10 +66,20 @@ async fn ready_holders(bench: &Bench, node: &str) -> Vec<Value> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn site_is_updated_rolled_back_repaired_and_retired() {
+    run_site_lifecycle(None).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases"]
+async fn site_lifecycle_works_with_a_released_bootstrap_node() {
+    run_site_lifecycle(Some(Release::FIRST)).await;
+}
+
+/// A node of `bootstrap`, or else of this version, introduces the others and must accept the spec.
+async fn run_site_lifecycle(bootstrap: Option<Release>) {
     let bench = with_site();
-    // A released node introduces the others, and must accept the spec.
     let flags = format!("--listen {TCP} --no-mdns");
-    let first = match Release::all().next() {
+    let first = match bootstrap {
         Some(release) => bench.unstarted_by(&release.node(), "old", &flags),
         None => bench.unstarted("old", &flags),
     };
@@ -324,6 +334,7 @@ async fn bad_input_is_refused_with_its_cause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
 async fn root_without_capabilities_serves_in_its_sandbox() {
     if !Namespaces::MOUNTS.enter().await {
         return;
@@ -354,6 +365,7 @@ fn deny_call(call: i64) {
 }
 
 #[tokio::test]
+#[ignore = "needs namespaces"]
 async fn volunteer_learns_of_a_weak_sandbox_and_a_broken_one_holds_nothing() {
     if !Namespaces::MOUNTS.enter().await {
         return;
@@ -373,13 +385,10 @@ async fn volunteer_learns_of_a_weak_sandbox_and_a_broken_one_holds_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs opus-apphost"]
 async fn holder_replaces_the_damaged_pieces_and_code_of_a_component() {
-    if !std::path::Path::new(PROGRAM)
-        .with_file_name("opus-apphost")
-        .exists()
-    {
-        return super::bench::skip("CI", "opus-apphost is not built");
-    }
+    super::bench::require_built("opus-apphost");
+
     let bench = Bench::new();
     let component = wat::parse_str(include_str!("../../apphost/tests/guest.wat")).unwrap();
     fs::write(bench.path("www"), &component).unwrap();

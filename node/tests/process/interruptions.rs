@@ -243,11 +243,13 @@ async fn check_all(cases: &[ChangeCase]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
 async fn changes_of_settings_survive_interruptions() {
     check_all(&SETTINGS).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
 async fn changes_of_specs_survive_interruptions() {
     check_all(&SPECS).await;
 }
@@ -290,6 +292,7 @@ async fn rival_specs_of_a_partition_have_one_lasting_winner() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
 async fn changes_of_limits_survive_interruptions() {
     if !Namespaces::NETWORK.enter().await {
         return;
@@ -424,6 +427,7 @@ exit $code
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
 async fn service_commands_can_be_repeated_after_a_kill_at_each_call() {
     if !Namespaces::MOUNTS.enter().await {
         return;

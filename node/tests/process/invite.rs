@@ -77,6 +77,7 @@ async fn code_with_key_joins_a_private_network_for_good() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces; only waits"]
 async fn join_and_status_explain_a_code_from_another_home() {
     if !Namespaces::NETWORK.enter().await {
         return;

@@ -94,6 +94,16 @@ async fn scrape(at: SocketAddr, host: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn metrics_include_overlays_and_refuse_foreign_hosts() {
+    checked_overlay_metrics().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs promtool"]
+async fn promtool_accepts_metrics_of_overlays() {
+    assert_valid(&checked_overlay_metrics().await).await;
+}
+
+async fn checked_overlay_metrics() -> String {
     let at = free_address();
     let bench = Bench::new();
     let node = bench.local("n", &format!("--set metrics={at}")).await;
@@ -104,7 +114,7 @@ async fn metrics_include_overlays_and_refuse_foreign_hosts() {
     assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
     assert_has(&answer, "opus_overlay_members{app=\"film.");
     assert!(answer.ends_with("# EOF\n"), "{answer}");
-    assert_valid(answer.split_once("\r\n\r\n").unwrap().1).await;
     let misled = scrape(at, "evil.example").await;
     assert!(misled.starts_with("HTTP/1.1 421 "), "{misled}");
+    answer.split_once("\r\n\r\n").unwrap().1.to_owned()
 }

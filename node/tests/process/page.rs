@@ -13,7 +13,7 @@ use tokio::{
     process::Command,
 };
 
-use super::bench::{Bench, Namespaces, Node, ends, eventually, has_programs};
+use super::bench::{Bench, Namespaces, Node, ends, eventually, require_programs};
 
 mod browser;
 mod network;
@@ -91,9 +91,8 @@ fn sum(metrics: &str, name: &str) -> Option<f64> {
 
 /// Runs Prometheus' parser and linter.
 pub(crate) async fn assert_valid(metrics: &str) {
-    if !has_programs("OPUS_REQUIRE_NETNS", &["promtool"]) {
-        return;
-    }
+    require_programs(&["promtool"]);
+
     let mut promtool = Command::new("promtool");
     promtool.args(["check", "metrics"]).stdin(Stdio::piped());
     let mut child = promtool.stderr(Stdio::piped()).spawn().unwrap();
@@ -106,6 +105,16 @@ pub(crate) async fn assert_valid(metrics: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_node_has_all_metrics_in_both_formats() {
+    checked_idle_metrics().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs promtool"]
+async fn promtool_accepts_metrics_of_an_idle_node() {
+    assert_valid(&checked_idle_metrics().await).await;
+}
+
+async fn checked_idle_metrics() -> String {
     let bench = Bench::new();
     let node = bench.local("a", "--set metrics=127.0.0.1:0").await;
     let (head, classic) = get(listener(&node), "/metrics", "").await;
@@ -120,11 +129,21 @@ async fn idle_node_has_all_metrics_in_both_formats() {
     }
     assert_eq!(sum(&classic, "opus_healthy"), Some(1.0));
     assert!(sum(&classic, "process_resident_memory_bytes") > Some(1e6));
-    assert_valid(&classic).await;
+    classic
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn metrics_of_a_working_node_agree_with_its_status() {
+    checked_working_metrics().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs promtool"]
+async fn promtool_accepts_metrics_of_a_working_node() {
+    assert_valid(&checked_working_metrics().await).await;
+}
+
+async fn checked_working_metrics() -> String {
     let bench = Bench::new();
     let flags = "--set metrics=127.0.0.1:0 --set limits.up=80Mbit/s";
     let a = bench.local("a", flags).await;
@@ -141,7 +160,7 @@ async fn metrics_of_a_working_node_agree_with_its_status() {
     let (app, why, carried) = (&film.app, &film.why, film.carried);
     let sample = format!("opus_carried_bytes_total{{app=\"{app}\",why=\"{why}\"}} {carried}\n");
     assert!(metrics.contains(&sample), "{sample}{metrics}");
-    assert_valid(&metrics).await;
+    metrics
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -191,6 +210,7 @@ async fn refusals_reach_a_client_that_is_still_sending() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
 async fn default_listener_takes_the_next_free_port() {
     if !Namespaces::NETWORK_AND_PROCESSES.enter().await {
         return;
@@ -216,6 +236,7 @@ async fn default_listener_takes_the_next_free_port() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
 async fn network_listener_serves_metrics_to_allowed_addresses() {
     if !Namespaces::NETWORK_AND_PROCESSES.enter().await {
         return;

@@ -28,16 +28,15 @@ struct Program(Running, Vec<u8>);
 
 impl Network {
     /// Starts one node for each letter: `n` runs this version, `r` the release without permits, and
-    /// `p` the one with permits. Returns `None` if a release is not available.
-    async fn start(versions: &str) -> Option<Self> {
+    /// `p` the one with permits.
+    async fn start(versions: &str) -> Self {
         let bench = Bench::new();
         let mut flags = format!("--listen {TCP} --no-mdns");
         let mut nodes = Vec::new();
-        let node_of = |release: Release| release.is_available().then(|| release.node());
         for (index, version) in versions.chars().enumerate() {
             let program = match version {
-                'r' => node_of(Release::FIRST)?,
-                'p' => node_of(Release::SECOND)?,
+                'r' => Release::FIRST.node(),
+                'p' => Release::SECOND.node(),
                 _ => bench.program.clone(),
             };
             let node = bench.unstarted_by(&program, &index.to_string(), &flags);
@@ -47,7 +46,7 @@ impl Network {
             }
             nodes.push(node);
         }
-        Some(Self { nodes, bench })
+        Self { nodes, bench }
     }
 
     /// Signs a version of "news" into `news.app`.
@@ -131,7 +130,7 @@ const SEND: &str = "[access]\nsend = \"owner\"\n";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn permit_is_stored_until_the_serial_rises() {
-    let mut network = Network::start("nn").await.unwrap();
+    let mut network = Network::start("nn").await;
     network.deploy("multicast", 1, SEND).await;
     assert_eq!(network.exit_code(1, "publish news").await, DENIED);
     for (node, flags) in [
@@ -167,10 +166,9 @@ async fn permit_is_stored_until_the_serial_rises() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
 async fn tables_survive_tuning_and_released_tools() {
-    let Some(network) = Network::start("nr").await else {
-        return;
-    };
+    let network = Network::start("nr").await;
     let tables = format!("[sla]\nreliability = 1.0\n{SEND}");
     network.deploy("multicast", 1, &tables).await;
     let bench = &network.bench;
@@ -189,9 +187,7 @@ async fn tables_survive_tuning_and_released_tools() {
 
 /// Node 0 is released, so it drops the permits that it forwards, and follows the stranger.
 async fn released_stranger_reaches_no_new_node(kind: &str) {
-    let Some(network) = Network::start("rnnn").await else {
-        return;
-    };
+    let network = Network::start("rnnn").await;
     network.deploy(kind, 1, SEND).await;
     let mut subscriber = network.spawn(2, "subscribe news --follow");
     let mut unprotected = network.spawn(0, "subscribe news --follow");
@@ -217,20 +213,21 @@ async fn released_stranger_reaches_no_new_node(kind: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
 async fn released_stranger_cannot_take_a_stream() {
     released_stranger_reaches_no_new_node("multicast").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
 async fn released_stranger_cannot_take_a_group() {
     released_stranger_reaches_no_new_node("multi-sender").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
 async fn private_stream_drops_a_released_subscriber() {
-    let Some(network) = Network::start("nnr").await else {
-        return;
-    };
+    let network = Network::start("nnr").await;
     network.deploy("multicast", 1, SEND).await;
     let mut stranger = network.spawn(2, "subscribe news");
     let mut owner = network.spawn(0, "publish news --key owner.key");
@@ -256,11 +253,10 @@ async fn private_stream_drops_a_released_subscriber() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
 async fn private_stream_crosses_releases_in_both_directions() {
     for versions in ["np", "pn"] {
-        let Some(network) = Network::start(versions).await else {
-            return;
-        };
+        let network = Network::start(versions).await;
         let private = format!("{SEND}receive = \"owner\"");
         network.deploy("multicast", 1, &private).await;
         let mut owner = network.spawn(0, "publish news --key owner.key");
@@ -272,10 +268,9 @@ async fn private_stream_crosses_releases_in_both_directions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
 async fn clients_reach_only_permitted_replicas() {
-    let Some(network) = Network::start("rnnn").await else {
-        return;
-    };
+    let network = Network::start("rnnn").await;
     network
         .deploy("service", 1, "[access]\nserve = \"owner\"")
         .await;
@@ -309,7 +304,7 @@ async fn clients_reach_only_permitted_replicas() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revocations_end_a_running_receiver_and_sender() {
-    let network = Network::start("nnn").await.unwrap();
+    let network = Network::start("nnn").await;
     let tables = format!("{SEND}receive = \"owner\"");
     network.deploy("multicast", 1, &tables).await;
     let mut sender = network.spawn(1, "publish news --key owner.key");

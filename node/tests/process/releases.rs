@@ -68,10 +68,8 @@ fn assert_contains(new: &Value, old: &Value, path: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
 async fn released_state_opens_completely() {
-    if !Release::FIRST.is_available() {
-        return;
-    }
     let bench = with_state(Release::FIRST);
     let nodes = [
         resume(&bench, "node-1", "a", "").await,
@@ -87,15 +85,16 @@ async fn released_state_opens_completely() {
     assert_eq!(bench.json("--socket b/s usage").await, usage);
 }
 
-/// Whether the stored nodes of the second release can run. They name peers that are not theirs to
-/// dial, so they get only loopback.
-async fn may_resume_second() -> bool {
-    Release::SECOND.is_available() && Namespaces::NETWORK.enter().await
+/// Like [`Namespaces::enter`]. The stored nodes of the second release name peers that are not
+/// theirs to dial, so they get only loopback.
+async fn enter_loopback() -> bool {
+    Namespaces::NETWORK.enter().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces, releases; only waits"]
 async fn second_release_state_gives_its_stored_output() {
-    if !may_resume_second().await {
+    if !enter_loopback().await {
         return;
     }
     let bench = with_state(Release::SECOND);
@@ -129,8 +128,9 @@ async fn second_release_state_gives_its_stored_output() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces, releases; only waits"]
 async fn released_codes_and_permits_are_valid() {
-    if !may_resume_second().await {
+    if !enter_loopback().await {
         return;
     }
     let bench = with_state(Release::SECOND);
@@ -166,6 +166,7 @@ async fn released_codes_and_permits_are_valid() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
 async fn released_settings_and_specs_are_valid() {
     for release in Release::all() {
         let bench = with_state(release);
@@ -207,6 +208,7 @@ async fn released_settings_and_specs_are_valid() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
 async fn settings_are_shown_as_in_the_latest_releases() {
     let bench = Bench::new();
     for release in Release::all().filter(|&release| release != Release::FIRST) {
@@ -253,6 +255,7 @@ async fn mix([first, second]: [&Path; 2], client: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
 async fn new_node_joins_a_released_one() {
     for release in Release::all() {
         mix([&release.node(), PROGRAM.as_ref()], PROGRAM.as_ref()).await;
@@ -260,6 +263,7 @@ async fn new_node_joins_a_released_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
 async fn released_node_joins_a_new_one() {
     for release in Release::all() {
         mix([PROGRAM.as_ref(), &release.node()], PROGRAM.as_ref()).await;
@@ -267,6 +271,7 @@ async fn released_node_joins_a_new_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
 async fn released_client_uses_this_node() {
     for release in Release::all() {
         mix([PROGRAM.as_ref(); 2], &release.node()).await;
@@ -274,6 +279,7 @@ async fn released_client_uses_this_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
 async fn this_client_uses_a_released_node() {
     for release in Release::all() {
         mix([&release.node(); 2], PROGRAM.as_ref()).await;

@@ -270,6 +270,7 @@ async fn run_sequence(seed: u16) -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
 async fn drawn_sequences_always_leave_a_complete_release() {
     if !Namespaces::NETWORK.enter().await {
         return;
@@ -291,6 +292,7 @@ async fn drawn_sequences_always_leave_a_complete_release() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
 async fn abandoned_updates_leave_the_first_release_in_service() {
     if !Namespaces::NETWORK.enter().await {
         return;
@@ -307,6 +309,7 @@ async fn abandoned_updates_leave_the_first_release_in_service() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
 async fn new_node_learns_the_version_before_it_deploys() {
     if !Namespaces::NETWORK.enter().await {
         return;
@@ -325,6 +328,7 @@ async fn new_node_learns_the_version_before_it_deploys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
 async fn gateway_leaves_a_release_that_vanishes_with_its_origin() {
     if !Namespaces::NETWORK.enter().await {
         return;

@@ -246,7 +246,7 @@ async fn permit_names_its_service_and_retirement_ends_all_commands() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wrong_name_or_released_node_fails_before_creating_a_key() {
+async fn wrong_name_fails_before_creating_a_key() {
     let bench = Bench::new();
     let _nodes = bench.nodes(["a"], "").await;
     let fails = async |line: &str, exit, text| {
@@ -257,12 +257,20 @@ async fn wrong_name_or_released_node_fails_before_creating_a_key() {
     fails("--socket a/s share 1 --key k --name B_d", 2, "--name").await;
     let line = format!("--socket a/s share 1 --key k --name {foreign}");
     fails(&line, 1, "k").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
+async fn released_node_fails_before_creating_a_key() {
+    let bench = Bench::new();
     // Later releases have the features.
-    if Release::FIRST.is_available() {
-        let flags = format!("--listen {TCP} --no-mdns");
-        let old = bench.unstarted_by(&Release::FIRST.node(), "old", &flags);
-        let _old = old.started().await;
-        fails("--socket old/s share 1 --key k", 1, "older version").await;
-        fails("--socket old/s forward web 0", 1, "older version").await;
+    let flags = format!("--listen {TCP} --no-mdns");
+    let old = bench.unstarted_by(&Release::FIRST.node(), "old", &flags);
+    let _old = old.started().await;
+
+    for command in ["share 1 --key k", "forward web 0"] {
+        let line = format!("--socket old/s {command}");
+        bench.fails(&line, 1, "older version").await;
+        assert!(!bench.path("k").exists(), "{line}");
     }
 }

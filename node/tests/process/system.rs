@@ -8,7 +8,7 @@ use tokio::{net::UnixDatagram, process::Command};
 
 use super::bench::{
     Bench, Namespaces, Node, PROGRAM, Process, TCP, ask, assert_has, chmod, code, ends, errors,
-    eventually, has_programs, until,
+    eventually, require_programs, until,
 };
 
 pub(crate) fn unmount(at: &Path) {
@@ -43,6 +43,7 @@ async fn socket_returns_after_its_directory_was_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces; only waits"]
 async fn doctor_names_the_features_that_the_system_lacks() {
     if !Namespaces::MOUNTS.enter().await {
         return;
@@ -67,6 +68,7 @@ async fn doctor_names_the_features_that_the_system_lacks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn groups_of_a_system_service_have_their_roles() {
     // An admin gets as far as the unknown application.
     const HOSTS: &str = concat!(
@@ -181,7 +183,17 @@ async fn unit(bench: &Bench, options: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn printing_a_unit_creates_no_file() {
+    let bench = Bench::new();
+    unit(&bench, "").await;
+    assert_eq!(fs::read_dir(bench.path("")).unwrap().count(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs systemd-analyze"]
 async fn units_are_valid_and_hardened() {
+    require_programs(&["systemd-analyze"]);
+
     let bench = Bench::new();
     let analyze = async |args: &[&str], unit: &str| {
         let file = bench.path("opus-node.service");
@@ -193,10 +205,6 @@ async fn units_are_valid_and_hardened() {
             .await
     };
     let printed = unit(&bench, "").await;
-    assert_eq!(fs::read_dir(bench.path("")).unwrap().count(), 0);
-    if !has_programs("CI", &["systemd-analyze"]) {
-        return;
-    }
     for unit in [&printed, include_str!("../../package/opus-node.service")] {
         let args = ["security", "--offline=yes", "--threshold=20"];
         let rated = analyze(&args, unit).await.unwrap();
@@ -252,6 +260,7 @@ async fn unusable_paths_name_their_remedy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces; only waits"]
 async fn installation_without_systemd_names_the_alternative() {
     if !Namespaces::MOUNTS.enter().await {
         return;

@@ -1,20 +1,20 @@
 //! Runs pages as written: creates their files, runs their commands and compares the output.
 
-use std::{collections::BTreeSet, fs, path::Path};
+use std::{collections::BTreeSet, fs};
 
 use super::{
     bench::{
-        Bench, Namespaces, PROGRAM, Process, TCP, free_address, has_programs, skip, until,
+        Bench, Namespaces, Process, TCP, free_address, require_built, require_programs, until,
         wait_timeout,
     },
-    clients::shell::{HAS_NODE_JS, HAS_PYTHON, is_available, run},
+    clients::shell::{HAS_NODE_JS, HAS_PYTHON, require, run},
 };
 
 /// The README's lines that build or install. The scripts in `tools/xtask/dist` run the first two.
 const BUILD_LINES: [&str; 3] = [
     "cargo install --locked --git \"file://$PWD\" opus-node opus-apphost opus-live",
     "cargo run --profile demo --bin opus-demo",
-    "cargo test --workspace",
+    "cargo test",
 ];
 
 /// The fenced blocks of the page: language and text.
@@ -31,26 +31,28 @@ fn with_free_ports(script: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs curl, pip, npm"]
 async fn tutorial_runs_as_written() {
     let bench = Bench::new();
     let probe = format!("curl --version && {HAS_PYTHON} && {HAS_NODE_JS}");
-    if is_available(&bench, &probe).await {
-        run_page(&bench, include_str!("../../../docs/guides/tutorial.md")).await;
-    }
+    require(&bench, &probe).await;
+    run_page(&bench, include_str!("../../../docs/guides/tutorial.md")).await;
 }
 
 #[tokio::test]
+#[ignore = "needs curl"]
 async fn hosting_page_runs_as_written() {
     run_page_with_node(include_str!("../../../docs/guides/hosting.md")).await;
 }
 
 #[tokio::test]
-#[ignore = "takes minutes, and needs --release, opus-apphost and the page's three toolchains"]
+#[ignore = "long: installs three toolchains, for a release build; needs curl, pip, npm"]
 async fn components_page_runs_as_written() {
     run_page_with_node(include_str!("../../../docs/guides/components.md")).await;
 }
 
 #[tokio::test]
+#[ignore = "needs namespaces, ffmpeg, curl, pip"]
 async fn readme_runs_as_written() {
     let bench = Bench::new();
     let mut probe = Namespaces::ALL.command();
@@ -58,17 +60,14 @@ async fn readme_runs_as_written() {
         .args(["ip", "link", "add", "type", "veth"])
         .output()
         .await;
-    if !probe.is_ok_and(|it| it.status.success()) {
-        return skip("OPUS_REQUIRE_NETNS", "no network namespaces here");
-    }
-    if !Path::new(PROGRAM).with_file_name("opus-live").exists() {
-        return skip("CI", "opus-live is not built");
-    }
-    if !has_programs("OPUS_REQUIRE_FFMPEG", &["ffmpeg", "curl"])
-        || !is_available(&bench, HAS_PYTHON).await
-    {
-        return;
-    }
+    assert!(
+        probe.as_ref().is_ok_and(|output| output.status.success()),
+        "this test needs network namespaces with veth: {probe:?}"
+    );
+    require_built("opus-live");
+    require_programs(&["ffmpeg", "curl"]);
+    require(&bench, HAS_PYTHON).await;
+
     let (examples, program) = readme_examples();
     bench.replace("examples", &examples.join("\n"));
     bench.replace("example.py", program);
@@ -109,9 +108,8 @@ async fn run_page_with_node(page: &str) {
         bench.run("status").await.status.success()
     })
     .await;
-    if is_available(&bench, "curl --version").await {
-        run_page(&bench, page).await;
-    }
+    require(&bench, "curl --version").await;
+    run_page(&bench, page).await;
 }
 
 async fn run_page(bench: &Bench, page: &str) {

@@ -1,9 +1,9 @@
 //! Nodes fetch the WebAssembly programs of applications, and run them within limits.
 
-use std::{fs, path::Path};
+use std::fs;
 
 use super::{
-    bench::{Bench, Node, PROGRAM, ask_line, ends, eventually, skip, until},
+    bench::{Bench, Node, ask_line, ends, eventually, require_built, until},
     components::{log, port, serves, wait_for_log},
     market::users,
 };
@@ -33,17 +33,14 @@ const ECHO: &str = r#"(module
 const ENDLESS: &str =
     r#"(module (memory (export "memory") 1) (func (export "run") (loop $on (br $on))))"#;
 
-/// Starts two nodes: the first stores programs, the second runs them. `None`: `opus-apphost` is not
-/// built.
-async fn two(bench: &Bench) -> Option<(Node, Node)> {
-    if !Path::new(PROGRAM).with_file_name("opus-apphost").exists() {
-        skip("CI", "opus-apphost is not built");
-        return None;
-    }
+/// Starts two nodes: the first stores programs, the second runs them.
+async fn two(bench: &Bench) -> (Node, Node) {
+    require_built("opus-apphost");
+
     bench.replace("b.toml", "[apps]\nrun = \"approved\"\nwasm = [\"any\"]\n");
     let a = bench.local("a", "--set market.slots=0").await;
     let b = bench.join("b", &a, "--config b.toml").await;
-    Some((a, b))
+    (a, b)
 }
 
 /// Deploys an application with this program at the first node, and gives it users at the second.
@@ -73,11 +70,10 @@ async fn deploy(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs opus-apphost"]
 async fn program_is_fetched_and_runs_in_its_slots() {
     let bench = Bench::new();
-    let Some((mut a, b)) = two(&bench).await else {
-        return;
-    };
+    let (mut a, b) = two(&bench).await;
     let (film, _users) = deploy(&bench, &b, "film", "multicast", ECHO).await;
     serves(&b, &film).await;
 
@@ -109,11 +105,10 @@ async fn program_is_fetched_and_runs_in_its_slots() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs opus-apphost"]
 async fn endless_program_is_terminated_without_affecting_others() {
     let bench = Bench::new();
-    let Some((_a, b)) = two(&bench).await else {
-        return;
-    };
+    let (_a, b) = two(&bench).await;
     let (film, _users) = deploy(&bench, &b, "film", "multicast", ECHO).await;
     let (endless, _more) = deploy(&bench, &b, "endless", "multicast", ENDLESS).await;
     wait_for_log(&b, &endless, "without a host call").await;

@@ -31,6 +31,10 @@ fn passes(case: &str) {
     let report = String::from_utf8_lossy(&output.stdout);
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{report}{errors}");
+    // The command also succeeds if it skips the case.
+    let has_passed = report.lines().any(|line| line.starts_with("PASS"));
+    assert!(has_passed, "the case did not run: {report}{errors}");
+
     println!("{report}");
     for miss in report.lines().filter(|it| it.starts_with("known miss:")) {
         // The test runner hides the output of `eprintln!` when a test passes.
@@ -39,156 +43,187 @@ fn passes(case: &str) {
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn routers_lines_and_faults_match_their_names() {
     passes("network");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn lines_delay_packets() {
     passes("delay");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn homes_connect_directly_through_common_routers() {
     passes("direct");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn homes_exchange_files_through_routers_with_random_ports() {
     passes("random-ports");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn status_reports_whether_strangers_can_dial() {
     passes("reach");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn gateways_reach_a_replica_at_home() {
     passes("gateway");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn nodes_recover_from_a_new_address() {
     passes("new-address");
 }
 
 #[test]
+#[ignore = "needs routers, releases"]
 fn released_and_new_nodes_form_one_network() {
     passes("released");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn sinks_receive_the_stream_although_most_relays_are_weak() {
     passes("weak-relays");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn children_miss_no_frame_when_their_parent_stops_carrying() {
     passes("carry-changed");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn source_measures_its_line_and_feeds_one_child() {
     passes("weak-source");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn members_leave_a_parent_whose_line_shrinks() {
     passes("weak-parent");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn upload_limit_holds_over_tcp() {
     passes("up-tcp");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn upload_limit_holds_over_quic() {
     passes("up-quic");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn download_limit_holds_over_quic() {
     passes("down-quic");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn month_is_never_exceeded_and_survives_a_crash() {
     passes("month");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn receiver_stays_within_its_month() {
     passes("month-receiver");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn status_tells_own_bytes_from_carried_ones() {
     passes("accounts");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn download_survives_a_lost_relay_and_a_new_address() {
     passes("relay-lost");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn connection_moves_from_its_relay_to_a_direct_path() {
     passes("to-direct");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn replica_follows_a_flash_crowd() {
     passes("site-crowd");
 }
 
 #[test]
+#[ignore = "needs routers, ffmpeg, chromium"]
 fn conference_survives_a_weak_line_a_crash_and_an_outage() {
     passes("conference-short");
 }
 
 #[test]
+#[ignore = "needs routers, ssh, /usr/sbin/sshd"]
 fn ssh_survives_an_outage() {
     passes("ssh-short");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn download_does_not_delay_a_relayed_echo() {
     passes("echo-relayed");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn lost_datagrams_delay_no_others() {
     passes("datagrams");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn default_settings_carry_twenty_homes() {
     passes("town-small");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn server_names_the_setting_that_turns_members_away() {
     passes("server-full");
 }
 
 #[test]
+#[ignore = "needs routers, releases"]
 fn new_homes_work_with_a_released_server() {
     passes("released-server");
 }
 
 #[test]
+#[ignore = "needs routers, releases"]
 fn tunnels_work_with_all_released_versions() {
     passes("released-ends");
 }
 
 #[test]
+#[ignore = "needs routers"]
 fn node_joins_once_its_bootstrap_name_resolves() {
     passes("late-name");
 }
 
 #[test]
+#[ignore = "needs routers, faketime"]
 fn node_with_a_clock_ahead_gets_a_reservation() {
     passes("clock-ahead");
 }
@@ -203,6 +238,7 @@ fn processes(text: &str) -> usize {
 }
 
 #[tokio::test]
+#[ignore = "needs routers"]
 async fn killed_command_leaves_no_process() {
     let logs = TempDir::new().unwrap();
     let mark = logs.path().to_str().unwrap();
@@ -212,10 +248,8 @@ async fn killed_command_leaves_no_process() {
         .unwrap();
     // Wait for three processes: the command, `unshare`, and the case that owns the namespaces.
     while processes(mark) < 3 {
-        if let Some(skipped) = command.try_wait().unwrap() {
-            assert!(skipped.success());
-            return;
-        }
+        let exit = command.try_wait().unwrap();
+        assert_eq!(exit, None, "this test needs namespaces with routers");
         sleep(POLL_INTERVAL).await;
     }
     command.kill().unwrap();

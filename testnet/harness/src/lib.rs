@@ -27,6 +27,6 @@ pub use self::{
     process::{Process, assert_no_panic, send_signal},
     releases::Release,
     running::Running,
-    system::{Namespaces, has_programs, is_isolated, skip},
+    system::{Namespaces, is_installed, is_isolated, require_programs},
     wait::{ends, eventually, poll_for, scaled, time_factor, until, wait_timeout},
 };

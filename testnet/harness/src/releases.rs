@@ -8,8 +8,6 @@ use std::{
     process::Command,
 };
 
-use crate::skip;
-
 const DEFAULT_FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/releases");
 
 /// A released version, by its commit.
@@ -23,27 +21,9 @@ impl Release {
     pub const SECOND: Self = Self("79caafd0");
     pub const THIRD: Self = Self("9f07bb16");
 
-    /// The releases that are here, the oldest first.
+    /// All releases, the oldest first.
     pub fn all() -> impl Iterator<Item = Self> {
-        [Self::FIRST, Self::SECOND, Self::THIRD]
-            .into_iter()
-            .filter(|release| release.is_available())
-    }
-
-    /// Whether its programs are here and can run. If not, the test is skipped.
-    pub fn is_available(self) -> bool {
-        if !cfg!(all(target_os = "linux", target_arch = "x86_64")) {
-            eprintln!("SKIP: released programs need Linux on x86-64");
-            return false;
-        }
-        let folder = self.folder();
-        if !folder.exists() {
-            skip(
-                "OPUS_REQUIRE_DATA",
-                &format!("{} is missing", folder.display()),
-            );
-        }
-        folder.exists()
+        [Self::FIRST, Self::SECOND, Self::THIRD].into_iter()
     }
 
     /// The path of `opus-node`.
@@ -76,7 +56,7 @@ impl Release {
             return self.extract("programs.tar.xz", to);
         }
         // Only `xz` opens the file for writing, since a program that is open so cannot start.
-        fs::copy(self.folder().join("opus-node.xz"), to.join("opus-node.xz")).unwrap();
+        fs::copy(self.archive("opus-node.xz"), to.join("opus-node.xz")).unwrap();
         succeeds(
             Command::new("xz")
                 .args(["-d", "opus-node.xz"])
@@ -86,13 +66,31 @@ impl Release {
     }
 
     fn extract(self, archive: &str, to: &Path) {
-        let archive = File::open(self.folder().join(archive)).unwrap();
+        let archive = File::open(self.archive(archive)).unwrap();
         succeeds(
             Command::new("tar")
                 .args(["xJof", "-"])
                 .stdin(archive)
                 .current_dir(to),
         );
+    }
+
+    /// The path of an archive. Panics if it is missing, or if its programs cannot run here.
+    fn archive(self, name: &str) -> PathBuf {
+        let platform = (env::consts::OS, env::consts::ARCH);
+        assert_eq!(
+            platform,
+            ("linux", "x86_64"),
+            "released programs cannot run here"
+        );
+
+        let path = self.folder().join(name);
+        assert!(
+            path.exists(),
+            "this test needs {}; set OPUS_RELEASES to the folder of releases",
+            path.display()
+        );
+        path
     }
 
     /// The folder of its archives.

@@ -1,4 +1,6 @@
-//! What a test needs from the machine: programs and namespaces. Without them it prints SKIP.
+//! What a test needs from the machine: programs and namespaces. Without them it fails.
+//!
+//! Such a test has `#[ignore = "needs ..."]`, which puts it into the system tier.
 
 use std::{env, process::Stdio, thread};
 
@@ -27,15 +29,17 @@ impl Namespaces {
         Self("--map-root-user --net --mount --pid --fork --kill-child --mount-proc");
 
     /// Returns true inside the namespaces. Outside, it runs the calling test again inside, panics
-    /// if that fails, and returns false. Where the system forbids them, the test is skipped.
+    /// if that fails, and returns false. It also panics where the system forbids them.
     pub async fn enter(self) -> bool {
         if is_isolated() {
             return true;
         }
-        match self.repeat_test().await {
-            Ok(()) => {}
-            Err(why) if self == Self::MOUNTS_OF_ROOT => eprintln!("SKIP: not root: {why}"),
-            Err(why) => skip("OPUS_REQUIRE_NETNS", &format!("no namespaces here: {why}")),
+
+        if let Err(why) = self.repeat_test().await {
+            panic!(
+                "this test needs namespaces, but `unshare {}` fails: {why}",
+                self.0
+            );
         }
         false
     }
@@ -80,22 +84,15 @@ pub fn is_isolated() -> bool {
     env::var_os(INSIDE).is_some()
 }
 
-/// Whether all `programs` are on the path. Otherwise calls [`skip`] with `variable`.
-pub fn has_programs(variable: &str, programs: &[&str]) -> bool {
+/// Whether a program is on the path. An absolute `name` only needs to exist.
+pub fn is_installed(name: &str) -> bool {
     let path = env::var_os("PATH").unwrap_or_default();
-    let exists = |name: &str| env::split_paths(&path).any(|dir| dir.join(name).is_file());
-    let missing = programs.iter().find(|name| !exists(name));
-    if let Some(name) = missing {
-        skip(variable, &format!("{name} is not installed"));
-    }
-    missing.is_none()
+    env::split_paths(&path).any(|dir| dir.join(name).is_file())
 }
 
-/// Reports a skipped test. Panics if the environment has `variable`.
-pub fn skip(variable: &str, reason: &str) {
-    assert!(
-        env::var_os(variable).is_none(),
-        "{variable} is set, but {reason}"
-    );
-    eprintln!("SKIP: {reason}");
+/// Panics unless all `programs` are installed.
+pub fn require_programs(programs: &[&str]) {
+    for name in programs {
+        assert!(is_installed(name), "this test needs {name}; install it");
+    }
 }

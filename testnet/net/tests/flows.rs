@@ -1,7 +1,8 @@
 //! Compares plans for the benchmark flows with two disjoint paths and with the Spines graphs. All
 //! schemes know the true network.
 //!
-//! `cargo test -p opus-net --release --test flows -- --nocapture` prints the table.
+//! `cargo test -p opus-net --release --test flows -- --include-ignored --nocapture` prints the
+//! table.
 
 #![expect(clippy::print_stdout, reason = "the table is shown with --nocapture")]
 
@@ -169,7 +170,7 @@ fn plan_meets_target_with_at_most_two_path_cost() {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "takes a minute unless it is optimised")]
+#[ignore = "long: takes a minute unless it is optimised"]
 fn plans_meet_targets_with_fewer_sends_than_baselines() {
     let cases = |ids: Range<usize>| ids.map(Case::new).collect::<Vec<_>>();
     let kinds = [(cases(0..TIGHT), 1.0), (cases(TIGHT..FLOWS), 0.65)];

@@ -2,6 +2,7 @@
 //!
 //! `tidy` enforces the architecture: crate dependencies, purity, file lengths and forbidden words.
 //! `fast` checks one edit, and `ci` runs `.ci/run`. `vectors` checks the IPC golden vectors.
+//! `test` runs the system tier or the long tier of the tests.
 //! The others build and check a release (docs/operating/install.md).
 //!
 //! This crate depends on no other workspace crate, so it builds in seconds and runs even when they
@@ -13,6 +14,7 @@ mod changed;
 mod dist;
 mod steps;
 mod tidy;
+mod tiers;
 mod vectors;
 mod workspace;
 
@@ -42,6 +44,9 @@ enum Task {
         #[arg(long)]
         base: Option<String>,
     },
+    /// Run a tier of the tests that `cargo test` leaves out
+    #[command(subcommand)]
+    Test(tiers::TierArgs),
     /// Run all steps of .ci/run and print a summary
     Ci,
     /// Check the golden vectors of opus-ipc, and derive their values from their bytes
@@ -70,6 +75,7 @@ fn main() -> Result<ExitCode> {
     let ok = match Arguments::parse().task {
         Task::Tidy => tidy::run(&root, &mut out)?,
         Task::Fast { base } => changed::fast(&root, base.as_deref(), &mut out)?,
+        Task::Test(args) => tiers::run(&root, &args, &mut out)?,
         Task::Ci => {
             out.flush()?;
             let script = root.join(".ci").join("run");

@@ -1,6 +1,6 @@
 //! Runs steps in sequence, continues after failures, and prints a summary.
 
-use std::{io::Write, path::Path, process::Command};
+use std::{env, io::Write, path::Path, process::Command};
 
 use anyhow::{Context, Result};
 
@@ -19,11 +19,27 @@ impl Steps {
     ) -> Result<()> {
         writeln!(out, "== {name}: cargo {}", arguments.join(" "))?;
         out.flush()?;
-        let status = Command::new("cargo")
+        let status = cargo(root)
             .args(arguments)
-            .current_dir(root)
             .status()
             .context("cannot start cargo")?;
+        self.note(name, status.success());
+        Ok(())
+    }
+
+    /// Runs any command and records the result.
+    pub(crate) fn run_command(
+        &mut self,
+        out: &mut impl Write,
+        name: &str,
+        command: &mut Command,
+    ) -> Result<()> {
+        writeln!(out, "== {name}")?;
+        out.flush()?;
+
+        let status = command
+            .status()
+            .with_context(|| format!("cannot start {name}"))?;
         self.note(name, status.success());
         Ok(())
     }
@@ -40,6 +56,22 @@ impl Steps {
         }
         Ok(self.0.iter().all(|(_, ok)| *ok))
     }
+}
+
+/// Cargo in `root`, without the variables by which `cargo run` describes this crate. Some build
+/// scripts watch them, so their crates would compile again.
+pub(crate) fn cargo(root: &Path) -> Command {
+    let mut command = Command::new("cargo");
+    command.current_dir(root);
+
+    for (name, _) in env::vars_os() {
+        let name = name.to_string_lossy();
+        if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(&*name);
+        }
+    }
+    command.env_remove("OUT_DIR").env_remove("TARGET");
+    command
 }
 
 #[cfg(test)]

@@ -22,10 +22,9 @@ fn four_node_example_is_exact() {
 }
 
 #[test]
+#[ignore = "needs data"]
 fn planetlab_figures_are_exact() {
-    let Some(text) = data("planetlab/rtt-ms-490.txt") else {
-        return;
-    };
+    let text = data("planetlab/rtt-ms-490.txt");
     let matrix = Matrix::parse(&text).unwrap();
     let of = |factor| format!("{:.3}", lower_bound(&matrix, 0, alpha(factor)));
     assert_eq!(of(1.25), "3399.617");

@@ -35,10 +35,9 @@ fn shortcut_also_shortens_paths_of_ancestors() {
 }
 
 #[test]
+#[ignore = "needs data"]
 fn planetlab_figures_are_exact() {
-    let Some(text) = data("planetlab/rtt-ms-490.txt") else {
-        return;
-    };
+    let text = data("planetlab/rtt-ms-490.txt");
     let matrix = Matrix::parse(&text).unwrap();
     assert_eq!(matrix.len(), 490);
     let thousandths = |cost: f64| format!("{cost:.3}");

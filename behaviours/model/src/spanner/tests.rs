@@ -25,10 +25,9 @@ fn four_node_example_is_exact() {
 }
 
 #[test]
+#[ignore = "needs data"]
 fn planetlab_figures_are_exact() {
-    let Some(text) = data("planetlab/rtt-ms-490.txt") else {
-        return;
-    };
+    let text = data("planetlab/rtt-ms-490.txt");
     let matrix = Matrix::parse(&text).unwrap();
     let graph = spanner(&matrix, stretch(2.0));
     assert_eq!(graph.edges().len(), 557);

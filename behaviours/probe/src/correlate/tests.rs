@@ -154,7 +154,7 @@ fn finds_one_percent_shared_outage_within_2000_probed_slots() {
 }
 
 #[test]
-#[ignore = "slow: simulates 2,500 rings to print the detection rates"]
+#[ignore = "long: simulates 2,500 rings to print the detection rates"]
 fn figures() {
     println!("links, own outage, probed slots: found of 100, false findings in all");
     for row in FOUND {

@@ -1,7 +1,6 @@
 //! Runs the Python example against the dispatcher, and checks the vectors from Python.
 //!
-//! The tests use cbor2 if it is installed, and `tests/python/fallback` otherwise. They are skipped
-//! with a notice if `python3` is missing.
+//! The tests use cbor2 if it is installed, and `tests/python/fallback` otherwise.
 
 use std::{path::Path, process::Stdio, sync::atomic::Ordering};
 
@@ -14,8 +13,8 @@ use tokio::process::Command;
 
 use crate::desk::server;
 
-/// Runs `python3`, and returns its success and output, or `None` if it is not installed.
-async fn python(script: &str, args: &[&str], socket: &Path) -> Option<(bool, String)> {
+/// Runs `python3`, and returns its success and output.
+async fn python(script: &str, args: &[&str], socket: &Path) -> (bool, String) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let has = |package: &'static str| async move {
         let mut probe = Command::new("python3");
@@ -25,10 +24,7 @@ async fn python(script: &str, args: &[&str], socket: &Path) -> Option<(bool, Str
             .stderr(Stdio::null());
         probe.status().await.map(|status| status.success())
     };
-    let Ok(installed) = has("import cbor2").await else {
-        eprintln!("python3 is not installed: not run");
-        return None;
-    };
+    let installed = has("import cbor2").await.expect("this test needs python3");
     let mut command = Command::new("python3");
     command
         .arg(root.join(script))
@@ -43,10 +39,11 @@ async fn python(script: &str, args: &[&str], socket: &Path) -> Option<(bool, Str
     let output = command.output().await.unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     let said = text(output.stdout) + &text(output.stderr);
-    Some((output.status.success(), said))
+    (output.status.success(), said)
 }
 
 #[tokio::test]
+#[ignore = "needs python3"]
 async fn the_python_example_sees_the_status_and_receives_frames() {
     let root = tempfile::tempdir().unwrap();
     let socket = root.path().join("n.sock");
@@ -59,9 +56,7 @@ async fn the_python_example_sees_the_status_and_receives_frames() {
     let task = tokio::spawn(async move {
         serving.accept(listener, Roles::of_this_machine()).await;
     });
-    let Some((ok, said)) = python("examples/hello.py", &["ticker"], &socket).await else {
-        return;
-    };
+    let (ok, said) = python("examples/hello.py", &["ticker"], &socket).await;
     assert!(ok, "{said}");
     let lines: Vec<_> = said.lines().collect();
     assert_eq!(
@@ -74,10 +69,9 @@ async fn the_python_example_sees_the_status_and_receives_frames() {
 }
 
 #[tokio::test]
+#[ignore = "needs python3"]
 async fn python_reads_and_writes_the_vectors_alike() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/vectors");
-    let done = python("tests/python/vectors.py", &[folder], Path::new("")).await;
-    if let Some((ok, said)) = done {
-        assert!(ok && said.contains("vectors"), "{said}");
-    }
+    let (ok, said) = python("tests/python/vectors.py", &[folder], Path::new("")).await;
+    assert!(ok && said.contains("vectors"), "{said}");
 }

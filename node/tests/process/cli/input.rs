@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::bench::{
-    Bench, PROGRAM, Process, TCP, assert_has, code, ends, errors, has_programs, printed,
+    Bench, PROGRAM, Process, TCP, assert_has, code, ends, errors, printed, require_programs,
 };
 
 const HOSTILE: &str = "x\x1b[2J\u{9b}\u{202e}\r\x07\nforged";
@@ -106,10 +106,10 @@ async fn file_name_stays_text_in_results_and_errors() {
 }
 
 #[tokio::test]
+#[ignore = "needs script"]
 async fn payload_is_escaped_only_for_a_terminal() {
-    if !has_programs("OPUS_REQUIRE_TOOLS", &["script"]) {
-        return;
-    }
+    require_programs(&["script"]);
+
     let bench = Bench::new();
     let _node = bench.local("a", "").await;
     bench.deploy_film("a").await;

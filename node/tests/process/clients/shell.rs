@@ -10,7 +10,7 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::{process::Command, time::timeout};
 
-use crate::bench::{Bench, PROGRAM, assert_no_panic, chmod, skip, wait_timeout};
+use crate::bench::{Bench, PROGRAM, assert_no_panic, chmod, wait_timeout};
 
 /// The root of the repository.
 const SRC: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
@@ -34,13 +34,11 @@ impl Drop for Group {
     }
 }
 
-/// Whether `probe` succeeds. If not, prints SKIP, or panics under `OPUS_REQUIRE_CLIENTS`.
-pub(crate) async fn is_available(bench: &Bench, probe: &str) -> bool {
-    let Err(why) = attempt(bench, probe).await else {
-        return true;
-    };
-    skip("OPUS_REQUIRE_CLIENTS", &format!("{probe}: {why}"));
-    false
+/// Panics unless `probe` succeeds, which tells a missing tool from a defect.
+pub(crate) async fn require(bench: &Bench, probe: &str) {
+    if let Err(why) = attempt(bench, probe).await {
+        panic!("this test needs a tool or its registry, but `{probe}` fails: {why}");
+    }
 }
 
 /// Runs a script that must succeed and leave the clients' folders unchanged. Returns its output.

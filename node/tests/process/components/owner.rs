@@ -4,9 +4,7 @@ use std::{fs, net::Ipv4Addr};
 
 use rustix::process::Signal;
 
-use super::{
-    App, Approved, PYTHON, deploy, deploy_as, has_python, log, port, process, wait_for_log,
-};
+use super::{App, Approved, PYTHON, deploy, deploy_as, log, port, process, wait_for_log};
 use crate::{
     bench::{Bench, Namespaces, Node, eventually, until},
     disk::bytes_below,
@@ -22,10 +20,10 @@ async fn run(bench: &Bench, name: &str, script: &str, settings: &str) -> (Node, 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs /usr/bin/python3"]
 async fn documented_threads_fit_and_further_memory_does_not() {
-    if !has_python() {
-        return;
-    }
+    crate::bench::require_programs(&[PYTHON]);
+
     let program = "import os, threading\n\
                    done = threading.Event()\n\
                    for _ in range(64): threading.Thread(target=done.wait).start()\n\
@@ -105,6 +103,7 @@ async fn component_with_too_many_bytes_gets_the_longest_pause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces; only waits"]
 async fn traffic_limit_moves_a_services_port_to_loopback() {
     if !Namespaces::NETWORK.enter().await {
         return;

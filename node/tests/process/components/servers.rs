@@ -1,6 +1,6 @@
 //! Servers without Opus code: programs that listen on `$PORT`, and hosted applications.
 
-use std::{fs, net::SocketAddr, path::Path};
+use std::{fs, net::SocketAddr};
 
 use futures::future::try_join_all;
 
@@ -25,11 +25,11 @@ async fn answers(gateway: SocketAddr) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs /usr/bin/python3, /usr/bin/node"]
 async fn unmodified_server_is_a_replica_on_its_port_only() {
     let run = async |interpreter: &str, script: &str| {
-        if !Path::new(interpreter).exists() {
-            return println!("SKIP: {interpreter} is not installed");
-        }
+        crate::bench::require_programs(&[interpreter]);
+
         let bench = Bench::new();
         let at = free_address();
         bench.replace("web", &format!("#!{interpreter}\n{script}"));

@@ -12,7 +12,7 @@ use tokio::{
 };
 
 use super::bridge::{bridge, udp};
-use crate::bench::{Bench, Node, Running, ask, eventually, skip, wait_timeout};
+use crate::bench::{Bench, Node, Running, ask, eventually, wait_timeout};
 
 /// A loose delay bound lets prices shape the overlay. Without a plan, frames have only one path.
 const SLA: &str = "[sla]\nreliability = 0.99\nknob = 16\n";
@@ -24,11 +24,13 @@ const RATE: usize = 25;
 const PICTURES_AFTER: usize = 6 * RATE;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ffmpeg"]
 async fn mpeg_ts_keeps_playing_when_its_relay_is_killed() {
     play("udp", "", ["?pkt_size=1316", ""]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ffmpeg"]
 async fn srt_keeps_playing_when_its_relay_is_killed() {
     let options = [
         "?pkt_size=1316&connect_timeout=60000",
@@ -39,9 +41,8 @@ async fn srt_keeps_playing_when_its_relay_is_killed() {
 
 /// `options` end the URLs of the encoder and the player.
 async fn play(scheme: &str, flags: &str, options: [&str; 2]) {
-    if !has_ffmpeg(scheme).await {
-        return;
-    }
+    require_ffmpeg(scheme).await;
+
     let bench = Bench::new();
     let (_a, c, mut middle) = diamond(&bench).await;
     let kind = if flags.is_empty() {
@@ -103,19 +104,13 @@ async fn diamond(bench: &Bench) -> (Node, Node, [Node; 2]) {
     (a, c, middle)
 }
 
-async fn has_ffmpeg(protocol: &str) -> bool {
+async fn require_ffmpeg(protocol: &str) {
     let listed = Command::new("ffmpeg").arg("-protocols").output().await;
     let found = listed.is_ok_and(|listed| {
         let text = String::from_utf8_lossy(&listed.stdout);
         text.lines().any(|line| line.trim() == protocol)
     });
-    if !found {
-        skip(
-            "OPUS_REQUIRE_FFMPEG",
-            &format!("ffmpeg with {protocol} is not installed"),
-        );
-    }
-    found
+    assert!(found, "this test needs ffmpeg with {protocol}");
 }
 
 fn ffmpeg(arguments: &str) -> Running {

@@ -136,16 +136,19 @@ async fn check_unusual_ends(host: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces; measures time"]
 async fn unusual_ends_pass_to_a_local_server() {
     check_unusual_ends("a").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces; measures time"]
 async fn unusual_ends_pass_through_a_tunnel() {
     check_unusual_ends("b").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces; measures time"]
 async fn greedy_client_at_one_port_leaves_room_at_all() {
     if !Namespaces::NETWORK.enter().await {
         return;
@@ -175,6 +178,7 @@ async fn greedy_client_at_one_port_leaves_room_at_all() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces; measures time"]
 async fn greedy_client_leaves_room_at_dns_and_at_a_replica() {
     if !Namespaces::NETWORK.enter().await {
         return;

@@ -11,7 +11,8 @@ use tokio::{
 
 use crate::{
     bench::{
-        Bench, Chromium, Namespaces, Process, assert_has, ends, has_programs, noise, printed, until,
+        Bench, Chromium, Namespaces, Process, assert_has, ends, noise, printed, require_programs,
+        until,
     },
     services::replica,
 };
@@ -19,8 +20,10 @@ use crate::{
 const ADD: &str = "--socket a/s gateway add";
 const FILES: &str = "--cert server.pem --cert-key server.key";
 
-async fn can_run(programs: &[&str]) -> bool {
-    has_programs("OPUS_REQUIRE_NETNS", programs) && Namespaces::ALL.enter().await
+/// Like [`Namespaces::enter`], for a test that needs `programs`.
+async fn enter_with(programs: &[&str]) -> bool {
+    require_programs(programs);
+    Namespaces::ALL.enter().await
 }
 
 /// Returns the headers and the bodies.
@@ -56,8 +59,9 @@ async fn mirror(port: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces, curl, openssl"]
 async fn services_share_ports_and_survive_a_restart() {
-    if !can_run(&["curl", "openssl"]).await {
+    if !enter_with(&["curl", "openssl"]).await {
         return;
     }
     let bench = Bench::new();
@@ -117,8 +121,9 @@ async fn services_share_ports_and_survive_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces, curl"]
 async fn request_leaves_a_machine_that_has_vanished() {
-    if !can_run(&["curl"]).await {
+    if !enter_with(&["curl"]).await {
         return;
     }
     let bench = Bench::new();
@@ -151,8 +156,9 @@ async fn request_leaves_a_machine_that_has_vanished() {
 
 /// `TEST_SITE` may name a larger output of `cargo doc`.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces, curl, openssl, pebble, chromium, rustdoc"]
 async fn chromium_loads_a_verified_site_over_https() {
-    if !can_run(&["curl", "openssl", "pebble", "chromium", "rustdoc"]).await {
+    if !enter_with(&["curl", "openssl", "pebble", "chromium", "rustdoc"]).await {
         return;
     }
     let bench = Bench::new();
@@ -199,8 +205,9 @@ async fn chromium_loads_a_verified_site_over_https() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces, curl, openssl, pebble"]
 async fn hosts_share_an_account_and_await_slow_validations() {
-    if !can_run(&["curl", "openssl", "pebble"]).await {
+    if !enter_with(&["curl", "openssl", "pebble"]).await {
         return;
     }
     let bench = Bench::new();

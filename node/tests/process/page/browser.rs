@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::send_film;
-use crate::bench::{Bench, Chromium, Namespaces, assert_has, eventually, has_programs};
+use crate::bench::{Bench, Chromium, Namespaces, assert_has, eventually, require_programs};
 
 pub(super) const URL: &str = "http://127.0.0.1:4880/";
 
@@ -43,9 +43,10 @@ pub(super) const CONTRAST_MIN: &str = r"{
     }))
 }";
 
-pub(super) async fn may_run() -> bool {
-    has_programs("OPUS_REQUIRE_NETNS", &["chromium"])
-        && Namespaces::NETWORK_AND_PROCESSES.enter().await
+/// Like [`Namespaces::enter`], for a test that needs Chromium.
+pub(super) async fn enter_with_browser() -> bool {
+    require_programs(&["chromium"]);
+    Namespaces::NETWORK_AND_PROCESSES.enter().await
 }
 
 /// Waits for the next update of the page.
@@ -103,8 +104,9 @@ pub(super) fn assert_quiet(page: &Chromium) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces, chromium"]
 async fn numbers_follow_the_node_and_survive_its_restart() {
-    if !may_run().await {
+    if !enter_with_browser().await {
         return;
     }
     let bench = Bench::new();
@@ -187,8 +189,9 @@ async fn assert_screen_reader_gets_the_structure(page: &mut Chromium) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces, chromium"]
 async fn keyboard_reaches_everything_and_updates_keep_the_place() {
-    if !may_run().await {
+    if !enter_with_browser().await {
         return;
     }
     let bench = Bench::new();
@@ -266,8 +269,9 @@ async fn copy_and_run_a_command(bench: &Bench, page: &mut Chromium) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces, chromium"]
 async fn findings_are_legible_text_without_addresses() {
-    if !may_run().await {
+    if !enter_with_browser().await {
         return;
     }
     let bench = Bench::new();

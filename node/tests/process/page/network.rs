@@ -12,7 +12,7 @@ use tokio::{
     net::TcpListener,
 };
 
-use super::browser::{CONTRAST_MIN, URL, assert_fits, assert_quiet, may_run, updated};
+use super::browser::{CONTRAST_MIN, URL, assert_fits, assert_quiet, enter_with_browser, updated};
 use crate::bench::{Bench, Chromium, Node, Release, Running, TCP, ask, assert_has, until};
 
 const SHOWN_PARENTS: &str = "Object.fromEntries([...document.querySelectorAll('.tree tbody tr')]
@@ -84,8 +84,9 @@ async fn draws(bench: &Bench, node: &str, parts: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces, chromium"]
 async fn tree_equals_real_parents_before_and_after_a_crash() {
-    if !may_run().await {
+    if !enter_with_browser().await {
         return;
     }
     let bench = Bench::new();
@@ -112,8 +113,9 @@ async fn tree_equals_real_parents_before_and_after_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces, chromium"]
 async fn multicast_tree_equals_real_parents_around_a_crash() {
-    if !may_run().await {
+    if !enter_with_browser().await {
         return;
     }
     let bench = Bench::new();
@@ -129,6 +131,7 @@ async fn multicast_tree_equals_real_parents_around_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases"]
 async fn released_node_answers_pings_and_leaves_a_marked_gap() {
     for release in Release::all() {
         let bench = Bench::new();
@@ -170,8 +173,9 @@ async fn released_node_answers_pings_and_leaves_a_marked_gap() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces, chromium"]
 async fn members_have_labels_and_no_addresses_or_codes() {
-    if !may_run().await {
+    if !enter_with_browser().await {
         return;
     }
     let [host, guest] = [Bench::new(), Bench::new()];
@@ -260,8 +264,9 @@ async fn serve_sample(listener: TcpListener) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces, chromium"]
 async fn five_hundred_nodes_stay_short_and_keep_the_place() {
-    if !may_run().await {
+    if !enter_with_browser().await {
         return;
     }
     tokio::spawn(serve_sample(

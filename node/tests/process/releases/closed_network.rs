@@ -6,17 +6,15 @@ use super::becomes;
 use crate::bench::{Bench, Node, PROGRAM, Release, TCP, until};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
 async fn released_inviter_admits_and_expels_a_new_node() {
-    if Release::THIRD.is_available() {
-        admit_and_expel(&Release::THIRD.node(), PROGRAM.as_ref()).await;
-    }
+    admit_and_expel(&Release::THIRD.node(), PROGRAM.as_ref()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
 async fn new_inviter_admits_and_expels_a_released_node() {
-    if Release::THIRD.is_available() {
-        admit_and_expel(PROGRAM.as_ref(), &Release::THIRD.node()).await;
-    }
+    admit_and_expel(PROGRAM.as_ref(), &Release::THIRD.node()).await;
 }
 
 /// While it is a member, the guest exchanges files with the inviter and holds its site.

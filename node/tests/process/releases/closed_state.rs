@@ -1,7 +1,5 @@
 //! The closed network that `9f07bb16` left on disk. The archive's `README.txt` describes its nodes.
 
-use std::path::Path;
-
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -11,8 +9,8 @@ use tokio::{
 
 use super::{assert_contains, becomes, stored, with_state};
 use crate::bench::{
-    Bench, Namespaces, Node, PROGRAM, Release, assert_has, code, ends, errors, has_programs,
-    printed, skip, until,
+    Bench, Namespaces, Node, Release, assert_has, code, ends, errors, printed, require_built,
+    require_programs, until,
 };
 
 /// Address of the first node in the stored codes and settings. Here it is on loopback.
@@ -30,6 +28,7 @@ const DB_PORT: u16 = 9_000;
 const SITE_PORT: u16 = 9_001;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces, releases, faketime, curl"]
 async fn each_node_gives_its_stored_output() {
     let Some(archive) = Archive::open().await else {
         return;
@@ -77,6 +76,7 @@ async fn each_node_gives_its_stored_output() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces, releases, faketime, curl, opus-apphost"]
 async fn owner_and_holder_each_serve_stored_content_alone() {
     let Some(archive) = Archive::open().await else {
         return;
@@ -91,9 +91,8 @@ async fn owner_and_holder_each_serve_stored_content_alone() {
     let _owner = archive.start(1, "run").await;
     serves(GATEWAY_PORT, "site.test/large.txt", &large).await;
     serves(GATEWAY_PORT, "inner.test/any/path", "small\n").await;
-    if has_apphost() {
-        serves(GATEWAY_PORT, "hello.test/", "hello").await;
-    }
+    require_built("opus-apphost");
+    serves(GATEWAY_PORT, "hello.test/", "hello").await;
 
     // No authority runs, so both certificates come from the disk.
     for host in ["own.test", "site.test"] {
@@ -103,6 +102,7 @@ async fn owner_and_holder_each_serve_stored_content_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces, releases, faketime, curl"]
 async fn stored_shares_permits_and_previous_content_work() {
     let Some(archive) = Archive::open().await else {
         return;
@@ -135,6 +135,7 @@ async fn stored_shares_permits_and_previous_content_work() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces, releases, faketime, curl"]
 async fn only_open_codes_admit_nodes() {
     let Some(archive) = Archive::open().await else {
         return;
@@ -176,11 +177,10 @@ struct Archive {
 }
 
 impl Archive {
-    /// Repeats the test in namespaces with only loopback. `None` outside them, and after a skip.
+    /// Repeats the test in namespaces with only loopback. `None` outside them.
     async fn open() -> Option<Self> {
-        let can_run = Release::THIRD.is_available()
-            && has_programs("OPUS_REQUIRE_TOOLS", &["faketime", "curl"]);
-        if !can_run || !Namespaces::ALL.enter().await {
+        require_programs(&["faketime", "curl"]);
+        if !Namespaces::ALL.enter().await {
             return None;
         }
 
@@ -266,14 +266,6 @@ fn remove_fields(value: &mut Value, names: &[&str]) {
             remove_fields(item, names);
         }
     }
-}
-
-fn has_apphost() -> bool {
-    let exists = Path::new(PROGRAM).with_file_name("opus-apphost").exists();
-    if !exists {
-        skip("CI", "opus-apphost is not built");
-    }
-    exists
 }
 
 /// Waits until a request for `HOST/PATH` at a local port returns `body`.

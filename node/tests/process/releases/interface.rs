@@ -11,22 +11,16 @@ use tokio::{
 use crate::bench::{Bench, Release, ends, until};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
 async fn released_subcommands_and_flags_remain() {
-    if !Release::THIRD.is_available() {
-        return;
-    }
-
     let old = command_lines(&released_bench()).await;
     assert!(old.contains("app sign --key"), "{old:?}");
     assert_kept(&old, &command_lines(&Bench::new()).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
 async fn released_fields_checks_and_metrics_remain() {
-    if !Release::THIRD.is_available() {
-        return;
-    }
-
     let old = output_names(&released_bench()).await;
     for name in [
         "status/traffic/sent",

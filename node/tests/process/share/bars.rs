@@ -13,7 +13,7 @@ use super::{
     verb::{start_forward, with_permit},
 };
 use crate::bench::{
-    Bench, Chromium, Namespaces, Running, assert_reset, ends, eventually, has_programs, noise,
+    Bench, Chromium, Namespaces, Running, assert_reset, ends, eventually, noise, require_programs,
 };
 
 const GIGABYTE: usize = 1 << 30;
@@ -31,9 +31,10 @@ async fn curl(arguments: &[&str]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces, curl, chromium"]
 async fn curl_and_browser_survive_the_death_of_a_replica() {
-    let is_equipped = has_programs("OPUS_REQUIRE_NETNS", &["curl", "chromium"]);
-    if !(is_equipped && Namespaces::NETWORK_AND_PROCESSES.enter().await) {
+    require_programs(&["curl", "chromium"]);
+    if !Namespaces::NETWORK_AND_PROCESSES.enter().await {
         return;
     }
     let bench = Bench::new();
@@ -109,7 +110,7 @@ async fn download(at: SocketAddr) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a measurement: run it with --release --nocapture on an idle machine"]
+#[ignore = "long: measures a release build on an idle machine; needs curl"]
 async fn prints_download_speed_relative_to_a_direct_connection() {
     let bench = Bench::new();
     let _nodes = bench.nodes(["a", "b"], "").await;

@@ -47,13 +47,24 @@ async fn revoke(bench: &Bench, node: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
 async fn turning_private_cuts_and_refuses_every_tunnel_version() {
+    turn_private(Release::all().collect()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn turning_private_cuts_and_refuses_tunnels() {
+    turn_private(Vec::new()).await;
+}
+
+/// The clients use one node of this version, and one of each release.
+async fn turn_private(releases: Vec<Release>) {
     let bench = Bench::new();
     let [a, b] = bench.nodes(["a", "b"], GATEWAY).await;
     let first = a.address("/tcp/").await;
     let flags = format!("--listen {TCP} --no-mdns --bootstrap {first} {GATEWAY}");
     let mut strangers = vec![b];
-    for (release, name) in Release::all().zip(["c", "d", "e"]) {
+    for (release, name) in releases.into_iter().zip(["c", "d", "e"]) {
         let node = bench.unstarted_by(&release.node(), name, &flags);
         strangers.push(node.started().await);
     }
@@ -168,10 +179,8 @@ async fn public_spec_does_not_open_a_private_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases; only waits"]
 async fn revoked_replica_at_a_released_node_sends_no_messages() {
-    if !Release::SECOND.is_available() {
-        return;
-    }
     let tables = "[access]\nserve = 'owner'\nconnect = 'owner'";
     let mut network = Network::start(1, "service", tables).await;
     network.add(&Release::SECOND.node()).await;

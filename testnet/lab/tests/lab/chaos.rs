@@ -37,6 +37,7 @@ const UNSUPPORTED: [FaultKind; 5] = [
 ];
 
 #[test]
+#[ignore = "slow: minutes of virtual time on real nodes"]
 fn drawn_faults_break_no_promise() {
     let seeds = std::env::var("OPUS_SEEDS").unwrap_or_else(|_| SEEDS.to_owned());
     let (from, to) = seeds.split_once("..").expect("OPUS_SEEDS is FROM..TO");

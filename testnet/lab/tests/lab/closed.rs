@@ -204,6 +204,7 @@ async fn revoke_and_expel_clients(lab: &Lab) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: 100 real nodes"]
 async fn revocation_and_expulsion_take_under_5_s_among_100_nodes() {
     let (lab, _dir) = start(100, 99, test_seed(3)).await;
     sleep(SETTLE).await;

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, fs, time::Duration};
 
 use anyhow::{Context, ensure};
-use opus_harness::{Bench, has_programs, poll_for, scaled};
+use opus_harness::{Bench, is_installed, poll_for, scaled};
 use opus_ipc::message::OverlayShow;
 use tokio::{
     process::Child,
@@ -62,7 +62,7 @@ pub(super) async fn short(bed: &mut Bed, limit: Duration) -> anyhow::Result<Dura
 /// Returns the time from the last segment until all recordings are complete.
 async fn conference(bed: &mut Bed, limit: Duration, length: Duration) -> anyhow::Result<Duration> {
     let required = "OPUS_REQUIRE_LIVE";
-    if !has_programs(required, &["ffmpeg", "chromium"]) {
+    if !is_installed("ffmpeg") || !is_installed("chromium") {
         let what = "ffmpeg or Chromium is not installed".to_owned();
         return Err(Missing { what, required }.into());
     }

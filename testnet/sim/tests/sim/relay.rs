@@ -12,13 +12,6 @@ fn run(name: &str, seed: u64) -> RelayOutcome {
     passing(&small::<RelayScenario>(name), seed)
 }
 
-/// Runs a scenario without further assertions, unless the scenarios run after the tests.
-fn holds(name: &str, seed: u64) {
-    if std::env::var_os("OPUS_SCENARIOS_LATER").is_none() {
-        run(name, seed);
-    }
-}
-
 /// Returns the names of the entries of `expect` that `outcome` fails.
 fn failed(expect: &str, outcome: &RelayOutcome) -> Vec<String> {
     let file = ScenarioFile::<RelayScenario>::from_toml(&format!(
@@ -36,13 +29,15 @@ fn forwarding_core_reproduces_figure_5() {
 }
 
 #[test]
+#[ignore = "long: repeats a scenario that CI runs"]
 fn planned_flows_meet_targets_despite_shared_risk() {
-    holds("relay-38-flows", test_seed(0));
+    run("relay-38-flows", test_seed(0));
 }
 
 #[test]
+#[ignore = "long: repeats a scenario that CI runs"]
 fn two_paths_lose_nothing_and_standby_recovers_quickly() {
-    holds("relay-failover", 1);
+    run("relay-failover", 1);
 }
 
 #[test]
@@ -65,13 +60,15 @@ fn every_node_receives_from_all_senders() {
 }
 
 #[test]
+#[ignore = "long: repeats a scenario that CI runs"]
 fn detects_and_avoids_shared_risk_links() {
-    holds("relay-correlation", 0);
+    run("relay-correlation", 0);
 }
 
 #[test]
+#[ignore = "long: repeats a scenario that CI runs"]
 fn replans_around_degraded_link_within_three_seconds() {
-    holds("relay-drift", 1);
+    run("relay-drift", 1);
 }
 
 #[test]

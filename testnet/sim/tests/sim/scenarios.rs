@@ -1,7 +1,7 @@
 //! Runs the overlay scenarios on generated topologies with one seed each.
 //!
-//! `opus-testnet run` uses all seeds. CI does that after the tests, so it skips the tests here that
-//! only check a scenario's own expectations.
+//! `opus-testnet run` uses all seeds. CI runs that command, so the tests that only check a
+//! scenario's own expectations are in the long tier.
 
 use opus_core::testing::test_seed;
 use opus_sim::{Outcome, Scenario};
@@ -13,14 +13,6 @@ fn run(name: &str) -> Outcome {
     passing(&file, test_seed(file.seeds[0]))
 }
 
-/// Runs a scenario without further assertions. Skipped if `OPUS_SCENARIOS_LATER` is set, because
-/// the scenario then runs with all seeds after the tests.
-fn holds(name: &str) {
-    if std::env::var_os("OPUS_SCENARIOS_LATER").is_none() {
-        run(name);
-    }
-}
-
 #[test]
 fn first_light() {
     let outcome = run("first-light");
@@ -28,8 +20,9 @@ fn first_light() {
 }
 
 #[test]
+#[ignore = "long: repeats a scenario that CI runs"]
 fn overlay_last_200() {
-    holds("overlay-last-200");
+    run("overlay-last-200");
 }
 
 #[test]
@@ -39,18 +32,21 @@ fn overlay_two() {
 }
 
 #[test]
+#[ignore = "long: repeats a scenario that CI runs"]
 fn overlay_private() {
-    holds("overlay-private");
+    run("overlay-private");
 }
 
 #[test]
+#[ignore = "long: repeats a scenario that CI runs"]
 fn overlay_rough() {
-    holds("overlay-rough");
+    run("overlay-rough");
 }
 
 #[test]
+#[ignore = "long: repeats a scenario that CI runs"]
 fn overlay_fanout() {
-    holds("overlay-fanout");
+    run("overlay-fanout");
 }
 
 #[test]
@@ -69,8 +65,9 @@ fn overlay_homes() {
 }
 
 #[test]
+#[ignore = "long: repeats a scenario that CI runs"]
 fn overlay_price() {
-    holds("overlay-price");
+    run("overlay-price");
 }
 
 #[test]
@@ -80,18 +77,21 @@ fn overlay_spanner_200() {
 }
 
 #[test]
+#[ignore = "long: repeats a scenario that CI runs"]
 fn relay_complete() {
-    holds("relay-complete");
+    run("relay-complete");
 }
 
 #[test]
+#[ignore = "long: repeats a scenario that CI runs"]
 fn fail() {
-    holds("fail");
+    run("fail");
 }
 
 #[test]
+#[ignore = "long: repeats a scenario that CI runs"]
 fn cut_and_heal() {
-    holds("cut-and-heal");
+    run("cut-and-heal");
 }
 
 #[test]

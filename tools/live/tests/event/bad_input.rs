@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::{
-    bench::{has_programs, is_isolated, run, skip, until},
+    bench::{is_isolated, require_programs, run, until},
     encoder::{Delivery, Encoder, verify},
     http::offers,
     machine::{Network, Setup},
@@ -80,14 +80,11 @@ fn event_continues_after_segments_that_never_arrive() {
 }
 
 #[test]
+#[ignore = "needs namespaces; only waits"]
 fn relay_names_a_full_disk_and_keeps_serving() {
     run(async {
-        if !is_isolated() {
-            return skip(
-                "OPUS_REQUIRE_NETNS",
-                "there is no mount namespace for a small disk",
-            );
-        }
+        assert!(is_isolated(), "this test needs namespaces for a small disk");
+
         let (network, encoder) = (Network::new(), Encoder::start().await);
         fs::create_dir(network.path("disk")).unwrap();
         let mount = "mount -t tmpfs -o size=500k tmpfs disk";
@@ -122,11 +119,11 @@ fn relay_names_a_full_disk_and_keeps_serving() {
 }
 
 #[test]
+#[ignore = "needs faketime"]
 fn event_continues_when_clocks_and_dates_jump() {
     run(async {
-        if !has_programs(&["faketime"]) {
-            return;
-        }
+        require_programs(&["faketime"]);
+
         let (network, encoder) = (Network::new(), Encoder::start().await);
         let clocks = [
             Clock::new(&network, "one").await,

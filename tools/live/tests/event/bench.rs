@@ -6,7 +6,7 @@
 use std::sync::{PoisonError, RwLock};
 
 use opus_harness::{Namespaces, poll_for, wait_timeout};
-pub(crate) use opus_harness::{Process, is_isolated, scaled, skip};
+pub(crate) use opus_harness::{Process, is_isolated, require_programs, scaled};
 
 /// Tests that measure hold this lock exclusively, and the others share it.
 static PROCESSOR: RwLock<()> = RwLock::new(());
@@ -29,11 +29,6 @@ fn isolate(test: impl Future<Output = ()>) {
     if is_isolated() || runtime.block_on(Namespaces::ALL.repeat_test()).is_err() {
         runtime.block_on(test);
     }
-}
-
-/// Whether all `programs` are on the path. Otherwise the test is skipped.
-pub(crate) fn has_programs(programs: &[&str]) -> bool {
-    opus_harness::has_programs("OPUS_REQUIRE_LIVE", programs)
 }
 
 /// Polls until `check` returns a value. Video plays in real time, so the limit is twice the usual.

@@ -45,6 +45,7 @@ async fn is_source_open(start: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs namespaces; only waits"]
 fn source_answers_strangers_only_in_an_open_network() {
     run(async {
         if !Namespaces::ALL.enter().await {

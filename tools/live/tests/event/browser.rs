@@ -9,7 +9,7 @@ use opus_harness::Chromium;
 use serde_json::json;
 
 use crate::{
-    bench::{has_programs, run, run_alone, scaled, until},
+    bench::{require_programs, run, run_alone, scaled, until},
     ffmpeg::Ffmpeg,
     http::{offers, variants},
     machine::Network,
@@ -33,11 +33,11 @@ hi.m3u8
 "#;
 
 #[test]
+#[ignore = "needs ffmpeg, chromium; measures time"]
 fn picture_keeps_moving_when_relay_source_and_encoder_die() {
     run_alone(async {
-        if !has_programs(&["ffmpeg", "chromium"]) {
-            return;
-        }
+        require_programs(&["ffmpeg", "chromium"]);
+
         let network = Network::new();
         let mut browser = Chromium::start(&network.bench).await;
         let mut red = Ffmpeg::start(&network, "red", "-hls_time 2").await;
@@ -97,11 +97,11 @@ fn picture_keeps_moving_when_relay_source_and_encoder_die() {
 }
 
 #[test]
+#[ignore = "needs ffmpeg, chromium"]
 fn viewer_chooses_language_and_position_and_sees_the_programme() {
     run(async {
-        if !has_programs(&["ffmpeg", "chromium"]) {
-            return;
-        }
+        require_programs(&["ffmpeg", "chromium"]);
+
         let network = Network::new();
         let mut ffmpeg = network.command("ffmpeg".as_ref(), TWO_LANGUAGES);
         ffmpeg.args(["v:0,a:0,name:hi a:1,name:de", "%v.m3u8"]);

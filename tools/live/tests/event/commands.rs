@@ -209,12 +209,10 @@ fn rooms_share_a_port_with_waiting_and_refused_ones() {
 }
 
 #[test]
+#[ignore = "needs releases; only waits"]
 fn relay_works_on_a_released_node() {
     run(async {
         let (network, encoder) = (Network::new(), Encoder::start().await);
-        if !Release::FIRST.is_available() {
-            return;
-        }
         let studio = network.machine("studio").await;
         let source = studio.source(&encoder.url).await;
         let setup = Setup {
@@ -236,11 +234,9 @@ fn relay_works_on_a_released_node() {
 }
 
 #[test]
+#[ignore = "needs releases; only waits"]
 fn relay_completes_a_released_recording() {
     run(async {
-        if !Release::THIRD.is_available() {
-            return;
-        }
         let network = Network::new();
         Release::THIRD.unpack_state(&network.path(""));
         let playlist = |dir| fs::read_to_string(network.path(dir).join("hi.m3u8")).unwrap();
@@ -268,20 +264,19 @@ fn relay_completes_a_released_recording() {
 }
 
 #[test]
+#[ignore = "needs releases; only waits"]
 fn second_release_mixes_with_new_programs_in_every_role() {
     mix_in_every_role(Release::SECOND);
 }
 
 #[test]
+#[ignore = "needs releases; only waits"]
 fn third_release_mixes_with_new_programs_in_every_role() {
     mix_in_every_role(Release::THIRD);
 }
 
 fn mix_in_every_role(release: Release) {
     run(async {
-        if !release.is_available() {
-            return;
-        }
         let (network, encoder) = (Network::new(), Encoder::start().await);
         let machine = async |name, has_old_node: bool, has_old_live: bool| {
             let setup = Setup {

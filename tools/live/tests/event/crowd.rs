@@ -3,7 +3,7 @@
 use futures::future::join_all;
 
 use crate::{
-    bench::{Task, is_isolated, run, skip, until},
+    bench::{Task, is_isolated, run, until},
     encoder::Encoder,
     http::{CLIENT, get, get_text, offers, serve, variants},
     machine::Network,
@@ -46,8 +46,11 @@ fn busy_relay_redirects_until_its_load_falls() {
 }
 
 #[test]
+#[ignore = "needs namespaces; only waits"]
 fn relay_is_offered_only_while_its_url_works() {
     run(async {
+        assert!(is_isolated(), "this test needs namespaces for fixed ports");
+
         let (network, encoder) = (Network::new(), Encoder::start().await);
         let (one, two) = (network.machine("one").await, network.machine("two").await);
         let source = one.source(&encoder.url).await;
@@ -70,9 +73,7 @@ fn relay_is_offered_only_while_its_url_works() {
         })
         .await;
         assert!(has(&direct.url, "relays.json", "\"relays\":[]").await);
-        if !is_isolated() {
-            return skip("OPUS_REQUIRE_LIVE", "fixed ports need a network namespace");
-        }
+
         port.send_replace(two.http_port);
         until("a pathway through the proxy", async || {
             has(&direct.url, "index.m3u8", &proxy).await

@@ -14,7 +14,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::{
-    bench::{eventually, has_programs, run, run_alone, scaled, until},
+    bench::{eventually, require_programs, run, run_alone, scaled, until},
     encoder::{Encoder, SEGMENT_BYTES},
     http::{get, offers, playlist, receive_frames, serve},
     machine::{Machine, Network, Relay},
@@ -31,11 +31,11 @@ const SEGMENTS_AFTER: u64 = 8;
 const WINDOW_SEGMENTS: usize = 300;
 
 #[test]
+#[ignore = "needs ss; measures time"]
 fn viewers_get_every_segment_once_while_machines_fail() {
     run_alone(async {
-        if !has_programs(&["ss"]) {
-            return;
-        }
+        require_programs(&["ss"]);
+
         let (network, encoder) = (Network::new(), Encoder::start().await);
         let mut studio = network.machine("studio").await;
         let mut source = studio.source(&encoder.url).await;
@@ -125,6 +125,7 @@ async fn assert_same_numbers(viewers: &[Viewer], serial: u64) {
 }
 
 #[test]
+#[ignore = "measures time"]
 fn killed_relay_returns_with_the_whole_window() {
     run_alone(async {
         let (network, encoder) = (Network::new(), Encoder::start().await);

@@ -6,7 +6,7 @@ use reqwest::{Certificate, Client};
 use serde_json::Value;
 
 use crate::{
-    bench::{eventually, has_programs, is_isolated, run, skip, until},
+    bench::{eventually, is_isolated, require_programs, run, until},
     encoder::Encoder,
     http::{get, offers, variants},
     machine::{Network, Setup},
@@ -15,13 +15,13 @@ use crate::{
 const HOST: &str = "localhost";
 
 #[test]
+#[ignore = "needs namespaces, pebble, pebble-challtestsrv, openssl, curl"]
 fn relay_obtains_a_certificate_and_lists_only_https_relays() {
     run(async {
-        if !has_programs(&["pebble", "pebble-challtestsrv", "openssl", "curl"]) {
-            return;
-        } else if !is_isolated() {
-            return skip("OPUS_REQUIRE_LIVE", "Pebble needs a network namespace");
-        }
+        require_programs(&["pebble", "pebble-challtestsrv", "openssl", "curl"]);
+
+        assert!(is_isolated(), "this test needs namespaces for Pebble");
+
         let (network, encoder) = (Network::new(), Encoder::start().await);
         let studio = network.machine("studio").await;
         let source = studio.source(&encoder.url).await;

@@ -1,7 +1,7 @@
 //! Whole events, as their users see them: real nodes, real `opus-live` processes, and HTTP.
 //!
 //! The node is the program in `OPUS_NODE`, or else the one next to `opus-live`, which
-//! `cargo test --workspace` builds. Tests wait for conditions; their timeouts, scaled by
+//! `cargo test` builds. Tests wait for conditions; their timeouts, scaled by
 //! `OPUS_TIME_FACTOR`, only detect hangs. `--nocapture` shows the measured figures.
 
 #![cfg(test)]

@@ -3,26 +3,27 @@
 use std::fs;
 
 use crate::{
-    bench::{has_programs, run},
+    bench::{require_programs, run},
     ffmpeg::{Ffmpeg, PICTURE_RATE, probe, run_cleanly},
     http::offers,
     machine::Network,
 };
 
 #[test]
+#[ignore = "needs ffmpeg, ffprobe"]
 fn ffmpeg_plays_and_reads_recordings_of_mpeg_ts() {
     run(play_and_record("mpegts"));
 }
 
 #[test]
+#[ignore = "needs ffmpeg, ffprobe"]
 fn ffmpeg_plays_and_reads_recordings_of_fragmented_mp4() {
     run(play_and_record("fmp4"));
 }
 
 async fn play_and_record(format: &str) {
-    if !has_programs(&["ffmpeg", "ffprobe"]) {
-        return;
-    }
+    require_programs(&["ffmpeg", "ffprobe"]);
+
     let network = Network::new();
     let options = format!("-hls_time 1 -hls_segment_type {format}");
     let encoder = Ffmpeg::start(&network, "red", &options).await;

@@ -3,7 +3,7 @@
 use std::{fs, net::TcpStream};
 
 use crate::{
-    bench::{eventually, has_programs, is_isolated, run, until},
+    bench::{eventually, is_isolated, require_programs, run, until},
     ffmpeg::probe,
     http::{get_text, offers, playlist, variants},
     machine::Network,
@@ -73,11 +73,11 @@ fn declarations_reach_viewers_and_recordings() {
 }
 
 #[test]
+#[ignore = "needs ffmpeg, mpv, gst-launch-1.0"]
 fn ffmpeg_mpv_and_gstreamer_play_both_languages() {
     run(async {
-        if !has_programs(&["ffmpeg", "mpv", "gst-launch-1.0"]) {
-            return;
-        }
+        require_programs(&["ffmpeg", "mpv", "gst-launch-1.0"]);
+
         let network = Network::new();
         let (listed_once, _) = LANGUAGES.rsplit_once('#').unwrap();
         fs::write(network.path("all"), listed_once).unwrap();
@@ -110,7 +110,7 @@ fn ffmpeg_mpv_and_gstreamer_play_both_languages() {
 }
 
 #[test]
-#[ignore = "takes a minute, and needs MediaMTX, nginx with RTMP, and namespaces"]
+#[ignore = "long: takes a minute; needs namespaces, ffmpeg, mediamtx, nginx with RTMP"]
 fn event_continues_when_the_camera_reconnects_to_real_servers() {
     run(async {
         assert!(is_isolated(), "the servers have fixed ports");

@@ -31,7 +31,7 @@ struct Capacity {
 }
 
 #[tokio::test]
-#[ignore = "a benchmark; needs nginx, wrk and two idle cores"]
+#[ignore = "long: a benchmark for two idle cores; needs nginx, wrk"]
 async fn relay_serves_four_fifths_of_the_viewers_of_nginx() {
     let network = Network::new();
     write_encoder(&network, 3);

@@ -286,14 +286,9 @@ fn write_failure_exits_with_1() {
 }
 
 #[test]
+#[ignore = "needs data"]
 fn figures_of_planetlab_are_exact() {
-    let file = match data("planetlab/rtt-ms-490.txt") {
-        Ok(file) => file,
-        Err(why) => {
-            println!("SKIP: {why}");
-            return;
-        }
-    };
+    let file = data("planetlab/rtt-ms-490.txt");
     let of = |options: &str| answer("", &format!("--matrix {file} {options}"));
     let thousandths = |figure: &Value| format!("{:.3}", figure.as_f64().unwrap());
     let last = of("--kind last --alpha 1.25");
@@ -309,19 +304,17 @@ fn figures_of_planetlab_are_exact() {
     assert_eq!(thousandths(&spanner["cost"]), "4946.817");
 }
 
-/// Locates a file in the data directory (`OPUS_DATA`). A missing file is an error, or a panic under
-/// `OPUS_REQUIRE_DATA=1`.
-fn data(name: &str) -> Result<String, String> {
+/// Locates a file in the data directory (`OPUS_DATA`). Panics if it is missing.
+fn data(name: &str) -> String {
     let root = env::var_os("OPUS_DATA").map_or_else(
         || PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/data")),
         PathBuf::from,
     );
     let path = root.join(name);
-    let found = path.canonicalize();
-    let found = found.map_err(|error| format!("{}: {error}", path.display()));
-    let required = env::var_os("OPUS_REQUIRE_DATA").is_some_and(|value| value == "1");
-    assert!(found.is_ok() || !required, "required: {found:?}");
-    found.map(|path| path.display().to_string())
+    let found = path.canonicalize().unwrap_or_else(|error| {
+        panic!("this test needs {}; set OPUS_DATA: {error}", path.display())
+    });
+    found.display().to_string()
 }
 
 #[test]

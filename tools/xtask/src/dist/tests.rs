@@ -3,11 +3,10 @@
 use super::{tools::text, *};
 
 #[test]
+#[ignore = "needs dpkg-deb"]
 fn package_has_all_files_and_belongs_to_root() {
-    if let Err(error) = require("dpkg-deb", "apt install dpkg") {
-        println!("SKIP: {error}");
-        return;
-    }
+    require("dpkg-deb", "apt install dpkg").unwrap();
+
     let dir = tempfile::tempdir().unwrap();
     let root = crate::workspace::root().unwrap();
     for name in PROGRAMS {

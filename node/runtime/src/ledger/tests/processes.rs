@@ -27,7 +27,7 @@ fn dir_of_parent() -> StateDir {
 }
 
 #[tokio::test]
-#[ignore = "a process for `confirmed_epochs_survive_any_kill`"]
+#[ignore = "child: a process for `confirmed_epochs_survive_any_kill`"]
 async fn appends_until_it_is_killed() {
     let (ledger, _) = Ledger::open(&dir_of_parent(), &SECRET, NET);
     let by_epoch = Filter {
@@ -89,7 +89,7 @@ fn confirmed_epochs_survive_any_kill() {
 }
 
 #[tokio::test]
-#[ignore = "a process for `full_disk_is_reported_and_loses_nothing`"]
+#[ignore = "child: a process for `full_disk_is_reported_and_loses_nothing`"]
 async fn appends_to_a_full_disk() {
     let dir = dir_of_parent();
     let (ledger, _) = Ledger::open(&dir, &SECRET, NET);
@@ -120,6 +120,7 @@ const SMALL_DISK: &str =
     r#"mount -t tmpfs -o size=128k none "$OPUS_TEST_LEDGER" && exec "$0" "$@""#;
 
 #[test]
+#[ignore = "needs namespaces"]
 fn full_disk_is_reported_and_loses_nothing() {
     let (_temp, dir) = dir();
     let on_small_disk = |program: &Path, arguments: &[String]| {
@@ -136,13 +137,8 @@ fn full_disk_is_reported_and_loses_nothing() {
         command.output().unwrap()
     };
     let may = on_small_disk(Path::new("true"), &[]);
-    if !may.status.success() {
-        let why = String::from_utf8_lossy(&may.stderr);
-        let required = std::env::var_os("OPUS_REQUIRE_NETNS").is_some();
-        assert!(!required, "OPUS_REQUIRE_NETNS is set, but: {why}");
-        println!("SKIP: no namespaces here: {why}");
-        return;
-    }
+    assert!(may.status.success(), "this test needs namespaces: {may:?}");
+
     let program = std::env::current_exe().unwrap();
     let done = on_small_disk(&program, &arguments("appends_to_a_full_disk"));
     let [read_failure, why] =

@@ -18,9 +18,8 @@ const TABLE: [Row; 7] = [
     (f64::INFINITY, (1.0, 1e-9), 0.522, (1.515, 0.06), 1.0),
 ];
 
-/// Loads the original graphs. If they are missing, prints SKIP, or fails under
-/// `OPUS_REQUIRE_DATA=1`.
-fn graphs(draws: u64) -> Option<Vec<World>> {
+/// Loads the original graphs. Panics if they are missing.
+fn graphs(draws: u64) -> Vec<World> {
     let data = std::env::var_os("OPUS_DATA").map_or_else(
         || PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/data")),
         PathBuf::from,
@@ -32,13 +31,8 @@ fn graphs(draws: u64) -> Option<Vec<World>> {
             draws,
         },
     ) {
-        Ok(worlds) => Some(worlds.all),
-        Err(error) => {
-            let required = std::env::var_os("OPUS_REQUIRE_DATA").is_some_and(|value| value == "1");
-            assert!(!required, "{error:#}");
-            println!("SKIP: {error:#}");
-            None
-        }
+        Ok(worlds) => worlds.all,
+        Err(error) => panic!("this test needs the original graphs; set OPUS_DATA: {error:#}"),
     }
 }
 
@@ -61,10 +55,9 @@ fn assert_near(what: &str, alpha: f64, found: f64, (expected, tolerance): (f64, 
 }
 
 #[test]
+#[ignore = "needs data"]
 fn original_graphs_reproduce_figure_2() {
-    let Some(worlds) = graphs(20) else {
-        return;
-    };
+    let worlds = graphs(20);
     let series = Series::of("central", &worlds, |world, alpha| {
         last(&world.matrix, 0, alpha)
     });
@@ -102,10 +95,9 @@ const SPANNERS: [(f64, (f64, f64), f64, f64); 3] = [
 ];
 
 #[test]
+#[ignore = "needs data"]
 fn original_graphs_give_light_spanners() {
-    let Some(worlds) = graphs(5) else {
-        return;
-    };
+    let worlds = graphs(5);
     for (k, cost, edges, stretch) in SPANNERS {
         let (mut costs, mut count, mut mean) = (0.0, 0.0, 0.0);
         for World { matrix, mst_ms, .. } in &worlds {
