@@ -6,9 +6,10 @@ pub(crate) mod shell;
 use self::shell::{HAS_NODE_JS, HAS_PYTHON, require, run};
 use super::bench::{Bench, Release};
 
-/// Runs `suite` against this node, and then against each released one.
-async fn run_against_all_nodes(bench: &Bench, suite: &str) {
-    run(bench, suite).await;
+const PYTHON_SUITE: &str = "PYTHONPATH=$PWD/site python3 -m unittest -v";
+const JAVASCRIPT_SUITE: &str = "node inbox.test.mjs\nnode client.test.mjs";
+
+async fn run_against_releases(bench: &Bench, suite: &str) {
     for release in Release::all() {
         // Later releases have every other feature that the clients' tests need.
         let lacks = match release {
@@ -21,9 +22,7 @@ async fn run_against_all_nodes(bench: &Bench, suite: &str) {
     }
 }
 
-#[tokio::test]
-#[ignore = "needs releases, pip"]
-async fn python_wheel_passes_its_tests() {
+async fn with_python_wheel() -> Bench {
     let bench = Bench::new();
     require(&bench, HAS_PYTHON).await;
 
@@ -33,7 +32,19 @@ async fn python_wheel_passes_its_tests() {
         test -f site/opus/py.typed
         cp "$SRC"/node/ipc/python/tests/*.py ."#;
     run(&bench, install).await;
-    run_against_all_nodes(&bench, "PYTHONPATH=$PWD/site python3 -m unittest -v").await;
+    bench
+}
+
+#[tokio::test]
+#[ignore = "needs pip"]
+async fn python_wheel_passes_its_tests() {
+    run(&with_python_wheel().await, PYTHON_SUITE).await;
+}
+
+#[tokio::test]
+#[ignore = "needs releases, pip"]
+async fn python_wheel_works_with_released_nodes() {
+    run_against_releases(&with_python_wheel().await, PYTHON_SUITE).await;
 }
 
 #[tokio::test]
@@ -56,9 +67,7 @@ async fn python_client_installs_from_a_git_url() {
     run(&bench, script).await;
 }
 
-#[tokio::test]
-#[ignore = "needs releases, npm"]
-async fn javascript_package_passes_its_tests() {
+async fn with_javascript_package() -> Bench {
     let bench = Bench::new();
     require(&bench, HAS_NODE_JS).await;
 
@@ -70,5 +79,17 @@ async fn javascript_package_passes_its_tests() {
         node -e 'require("opus-ipc").connect.call'
         cp "$SRC"/node/ipc/js/test/* ."#;
     run(&bench, install).await;
-    run_against_all_nodes(&bench, "node inbox.test.mjs\nnode client.test.mjs").await;
+    bench
+}
+
+#[tokio::test]
+#[ignore = "needs npm"]
+async fn javascript_package_passes_its_tests() {
+    run(&with_javascript_package().await, JAVASCRIPT_SUITE).await;
+}
+
+#[tokio::test]
+#[ignore = "needs releases, npm"]
+async fn javascript_package_works_with_released_nodes() {
+    run_against_releases(&with_javascript_package().await, JAVASCRIPT_SUITE).await;
 }

@@ -223,6 +223,7 @@ async fn private_site_reaches_only_its_hosts_and_permitted_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs opus-apphost"]
 async fn deploys_from_another_node_after_retirement_and_past_full_holders() {
     let bench = with_site();
     let [a, _b] = bench.nodes(["a", "b"], "").await;
@@ -263,6 +264,7 @@ async fn deploys_from_another_node_after_retirement_and_past_full_holders() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs opus-apphost"]
 async fn holder_returns_with_the_last_good_release_and_its_loss_is_reported() {
     let bench = with_site();
     let mut b = bench.local("b", HOSTING).await;
@@ -427,6 +429,7 @@ async fn holder_replaces_the_damaged_pieces_and_code_of_a_component() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs opus-apphost"]
 async fn only_copy_outlasts_failed_updates_from_another_node() {
     let bench = with_site();
     let [_a, mut b] = bench.nodes(["a", "b"], "").await;

@@ -64,6 +64,20 @@ async fn settles(nodes: &[&Node], web: u64, db: u64) {
     .await;
 }
 
+/// Waits until exactly one node is an agent, and returns its index.
+async fn sole_agent(nodes: &[Node]) -> usize {
+    eventually("one agent", async || {
+        let mut agents = Vec::new();
+        for (index, node) in nodes.iter().enumerate() {
+            if market(node).await?.agent {
+                agents.push(index);
+            }
+        }
+        (agents.len() == 1).then(|| agents[0])
+    })
+    .await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn slots_follow_utility_and_survive_the_agent() {
     let bench = Bench::new();
@@ -100,21 +114,19 @@ async fn slots_follow_utility_and_survive_the_agent() {
     let output = bench.text("--socket b/s app why db").await;
     assert!(output.starts_with("5 slots for users here"), "{output}");
 
-    // Dicast chooses the agent. Kill it only if it holds no demand, which would vanish with it.
-    if !market(all[0]).await.unwrap().agent {
-        return;
+    let agent = sole_agent(&nodes).await;
+    nodes.remove(agent).kill().await;
+    sole_agent(&nodes).await;
+
+    // Dicast chooses the agent. If it chose the users' node, their demand is gone, but no slot.
+    if agent == 3 {
+        let restarted = users_node(&bench, &nodes[0], "").await;
+        let _db = users(&restarted, "db", 30.0).await;
+        let _web = users(&restarted, "web", 8.0).await;
+        settles(&Vec::from_iter(&nodes), 8, 4).await;
+    } else {
+        settles(&Vec::from_iter(&nodes), 7, 1).await;
     }
-    nodes[0].kill().await;
-    let left: Vec<&Node> = nodes[1..].iter().collect();
-    settles(&left, 7, 1).await;
-    eventually("another agent", async || {
-        let mut agents = 0;
-        for node in &left {
-            agents += u32::from(market(node).await?.agent);
-        }
-        (agents == 1).then_some(())
-    })
-    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -46,7 +46,7 @@ async fn hosting_page_runs_as_written() {
 }
 
 #[tokio::test]
-#[ignore = "long: installs three toolchains, for a release build; needs curl, pip, npm"]
+#[ignore = "long: installs three toolchains, for a release build; needs curl, pip, npm, wasm32"]
 async fn components_page_runs_as_written() {
     run_page_with_node(include_str!("../../../docs/guides/components.md")).await;
 }

@@ -100,23 +100,30 @@ async fn private_service_has_no_address() {
     assert!(service_addresses(names).await.is_empty());
 }
 
+/// Queries an owner at each address of a server that listens on a wildcard.
+async fn replies_at_each_address(listen: &str, asked: [&str; 2]) {
+    let bench = Bench::new();
+    let flags = format!("--listen /ip4/127.0.0.1/tcp/0 --set names.listen={listen}:0");
+    let node = bench.node("a", &flags).await;
+    let port = logged_address(&node, "names in opus.").await.port();
+
+    let owner = format!("{}.opus.", "a".repeat(52));
+    for ip in asked {
+        let at = SocketAddr::new(ip.parse::<IpAddr>().unwrap(), port);
+        let reply = query(at, &owner, RecordType::A).await;
+        assert_eq!(reply.metadata.response_code, ResponseCode::NoError);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn replies_come_from_the_queried_address_and_owners_exist() {
-    let bench = Bench::new();
-    let has_ipv6 = UdpSocket::bind("[::1]:0").await.is_ok();
-    let mut cases = vec![("a", "0.0.0.0", vec!["127.0.0.1", "127.0.0.2"])];
-    cases.extend(has_ipv6.then(|| ("b", "[::]", vec!["::1", "127.0.0.3"])));
-    for (name, listen, asked) in cases {
-        let flags = format!("--listen /ip4/127.0.0.1/tcp/0 --set names.listen={listen}:0");
-        let node = bench.node(name, &flags).await;
-        let port = logged_address(&node, "names in opus.").await.port();
-        let owner = format!("{}.opus.", "a".repeat(52));
-        for ip in asked {
-            let at = SocketAddr::new(ip.parse::<IpAddr>().unwrap(), port);
-            let reply = query(at, &owner, RecordType::A).await;
-            assert_eq!(reply.metadata.response_code, ResponseCode::NoError);
-        }
-    }
+    replies_at_each_address("0.0.0.0", ["127.0.0.1", "127.0.0.2"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs IPv6"]
+async fn replies_come_from_the_queried_address_of_either_family() {
+    replies_at_each_address("[::]", ["::1", "127.0.0.3"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -27,7 +27,8 @@ const LOOP_DEVICE: &str = r#"
 const RELEASES: &str = r#"
     test "$(uname -sm)" = "Linux x86_64"
     command -v xz
-    test -d "${OPUS_RELEASES:-../shared/releases}""#;
+    cd "${OPUS_RELEASES:-../shared/releases}"
+    ls a2768d6 79caafd0 9f07bb16"#;
 
 const PIP: &str = "command -v git && \
     python3 -c 'import ensurepip, pip, sys; sys.exit(sys.version_info < (3, 9))'";
@@ -68,6 +69,8 @@ fn script(need: &str) -> &'static str {
         "data" => r#"test -d "${OPUS_DATA:-../shared/data}""#,
         "releases" => RELEASES,
         "pip" => PIP,
+        "IPv6" => "grep ' lo$' /proc/net/if_inet6",
+        "wasm32" => r#"test -d "$(rustc --print target-libdir --target wasm32-unknown-unknown)""#,
         "nginx with RTMP" => {
             "command -v nginx && test -f /usr/lib/nginx/modules/ngx_rtmp_module.so"
         }

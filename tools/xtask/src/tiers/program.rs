@@ -112,6 +112,13 @@ impl TestProgram {
         if env::var_os("PROPTEST_RNG_SEED").is_none() {
             command.env("PROPTEST_RNG_SEED", "1");
         }
+
+        // The tests run in another directory.
+        for variable in ["OPUS_DATA", "OPUS_RELEASES"] {
+            if let Some(Ok(dir)) = env::var_os(variable).map(std::path::absolute) {
+                command.env(variable, dir);
+            }
+        }
         command
     }
 
