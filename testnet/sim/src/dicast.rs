@@ -197,9 +197,10 @@ impl DicastRun<'_> {
             let NodeEvent::Dicast(event) = event else {
                 continue;
             };
-            let late = Refusal::UnknownMeasurement;
             match event {
-                Event::Refused { reason, .. } if reason != late => self.monitor.refused += 1,
+                Event::Refused { reason, .. } if !self.is_late_reply(node, reason) => {
+                    self.monitor.refused += 1;
+                }
                 Event::WantSeeds if self.scenario.neighbours => self.introduce_others(node),
                 Event::Want(name) => self.look_up(node, name),
                 Event::Publish { name, contacts } => {
@@ -228,6 +229,13 @@ impl DicastRun<'_> {
             &self.workload,
             &self.regions,
         );
+    }
+
+    /// Whether a node refused a reply that it no longer needed. A node that has left is stopped
+    /// only at the end of that second, so the result of a lookup may still reach it.
+    fn is_late_reply(&self, node: usize, reason: Refusal) -> bool {
+        let has_left = reason == Refusal::NotStarted && !self.driver.is_running(node);
+        has_left || reason == Refusal::UnknownMeasurement
     }
 
     /// Runs the actions scheduled before `end`, each at its time.
