@@ -3,6 +3,7 @@
 mod broken;
 mod build;
 mod census;
+mod crowding;
 mod failover;
 mod faults;
 mod hostile;

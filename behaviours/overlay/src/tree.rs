@@ -432,6 +432,14 @@ impl TreeState {
         ))
     }
 
+    /// The delay beyond the bound, in thousandths of the bound. `None` below the bound.
+    pub(crate) fn excess_milli(&self) -> Option<u16> {
+        let bound_us = self.bound_us()?;
+        let excess_us = u64::from(self.delay_us.checked_sub(bound_us)?);
+        let excess_milli = (excess_us * 1_000).checked_div(bound_us.into())?;
+        Some(u16::try_from(excess_milli).unwrap_or(u16::MAX))
+    }
+
     /// Whether this member is over its delay bound. A child of the root never is, regardless of
     /// measurement noise.
     pub(crate) fn violates(&self) -> bool {
