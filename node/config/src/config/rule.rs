@@ -1,11 +1,8 @@
 //! Allow and deny lists: a peer, or a block of addresses.
 
-use std::{
-    fmt,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
-    str::FromStr,
-};
+use std::{fmt, net::IpAddr, str::FromStr};
 
+use ipnet::IpNet;
 use libp2p::PeerId;
 
 /// One entry of `allow` or `deny`.
@@ -19,10 +16,7 @@ pub enum Rule {
 
 /// An address block in CIDR notation: `203.0.113.0/24`, `2001:db8::/32`, or one address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Block {
-    ip: IpAddr,
-    bits: u8,
-}
+pub struct Block(IpNet);
 
 /// A text is neither a peer id nor an address block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -50,19 +44,7 @@ impl Rule {
 impl Block {
     /// Whether `ip` is in the block. An IPv4-mapped IPv6 address counts as IPv4.
     pub fn contains(&self, ip: IpAddr) -> bool {
-        match (self.ip, ip.to_canonical()) {
-            (IpAddr::V4(own), IpAddr::V4(ip)) => {
-                let mask = u32::MAX.checked_shl(32 - u32::from(self.bits)).unwrap_or(0);
-                Ipv4Addr::to_bits(own) & mask == Ipv4Addr::to_bits(ip) & mask
-            }
-            (IpAddr::V6(own), IpAddr::V6(ip)) => {
-                let mask = u128::MAX
-                    .checked_shl(128 - u32::from(self.bits))
-                    .unwrap_or(0);
-                Ipv6Addr::to_bits(own) & mask == Ipv6Addr::to_bits(ip) & mask
-            }
-            (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => false,
-        }
+        self.0.contains(&ip.to_canonical())
     }
 }
 
@@ -81,17 +63,17 @@ impl FromStr for Block {
     type Err = NotARule;
 
     fn from_str(text: &str) -> Result<Self, NotARule> {
+        // The parser of `IpNet` rejects valid settings, such as `10.0.0.1` and `10.0.0.0/008`.
         let (ip, bits) = match text.split_once('/') {
             Some((ip, bits)) => (ip, Some(bits.parse::<u8>().map_err(|_| NotARule)?)),
             None => (text, None),
         };
         let ip: IpAddr = ip.parse().map_err(|_| NotARule)?;
-        let bits_max = if ip.is_ipv4() { 32 } else { 128 };
-        let bits = bits.unwrap_or(bits_max);
-        if bits > bits_max {
-            return Err(NotARule);
+
+        match bits {
+            Some(bits) => IpNet::new(ip, bits).map(Self).map_err(|_| NotARule),
+            None => Ok(Self(ip.into())),
         }
-        Ok(Self { ip, bits })
     }
 }
 
@@ -99,7 +81,7 @@ impl fmt::Display for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Peer(peer) => write!(f, "{peer}"),
-            Self::Block(Block { ip, bits }) => write!(f, "{ip}/{bits}"),
+            Self::Block(Block(block)) => write!(f, "{block}"),
         }
     }
 }
@@ -123,6 +105,19 @@ mod tests {
         assert!(block_contains("2001:db8::/32", "2001:db8:ffff::1"));
         assert!(!block_contains("2001:db8::/32", "2001:db9::1"));
         assert!(block_contains("::/0", "2001:db8::1"));
+    }
+
+    #[test]
+    fn block_prints_its_address_and_prefix_length() {
+        for (text, printed) in [
+            ("203.0.113.7", "203.0.113.7/32"),
+            ("203.0.113.7/24", "203.0.113.7/24"),
+            ("10.0.0.0/008", "10.0.0.0/8"),
+            ("10.0.0.0/+8", "10.0.0.0/8"),
+            ("2001:DB8::1", "2001:db8::1/128"),
+        ] {
+            assert_eq!(text.parse::<Rule>().unwrap().to_string(), printed);
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use ipnet::IpNet;
 use libp2p::{Multiaddr, PeerId, multiaddr::Protocol};
 use opus_core::{Hint, HomeRouter};
 
@@ -263,52 +264,18 @@ fn is_shared(ip: Ipv4Addr) -> bool {
     first == 100 && (64..128).contains(&second)
 }
 
-/// The subnet of a local interface.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Subnet {
-    ip: IpAddr,
-    /// Prefix length, bits.
-    prefix: u8,
-}
-
-impl Subnet {
-    /// The network of an interface with this address and prefix length.
-    pub fn new(ip: IpAddr, prefix: u8) -> Self {
-        Self { ip, prefix }
-    }
-
-    /// The address of the interface.
-    pub const fn ip(self) -> IpAddr {
-        self.ip
-    }
-
-    /// Whether `other` is in this network.
-    pub fn contains(self, other: IpAddr) -> bool {
-        let common_bits = match (self.ip, other) {
-            (IpAddr::V4(own), IpAddr::V4(other)) => {
-                (own.to_bits() ^ other.to_bits()).leading_zeros()
-            }
-            (IpAddr::V6(own), IpAddr::V6(other)) => {
-                (own.to_bits() ^ other.to_bits()).leading_zeros()
-            }
-            (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => return false,
-        };
-        common_bits >= u32::from(self.prefix)
-    }
-}
-
-/// Networks of this machine's interfaces.
-pub fn own_subnets() -> Vec<Subnet> {
+/// Networks of this machine's interfaces. Each keeps the address of its interface.
+pub fn own_subnets() -> Vec<IpNet> {
     let interfaces = if_addrs::get_if_addrs().unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot read the interfaces: private addresses are not dialled");
         Vec::new()
     });
     let subnets = interfaces.iter().filter(|it| !it.is_loopback());
     let subnet = |it: &if_addrs::Interface| match &it.addr {
-        if_addrs::IfAddr::V4(v4) => Subnet::new(v4.ip.into(), v4.prefixlen),
-        if_addrs::IfAddr::V6(v6) => Subnet::new(v6.ip.into(), v6.prefixlen),
+        if_addrs::IfAddr::V4(v4) => IpNet::new(v4.ip.into(), v4.prefixlen),
+        if_addrs::IfAddr::V6(v6) => IpNet::new(v6.ip.into(), v6.prefixlen),
     };
-    subnets.map(subnet).collect()
+    subnets.flat_map(subnet).collect()
 }
 
 /// The policy for dialling and sharing addresses learned from peers.
@@ -319,7 +286,7 @@ pub enum Policy {
     /// Loopback only: every listener of this node is on loopback.
     LoopbackOnly,
     /// Global addresses, and private ones in the node's own subnets.
-    GlobalAndOwn(Vec<Subnet>),
+    GlobalAndOwn(Vec<IpNet>),
     /// Global addresses only.
     GlobalOnly,
 }
@@ -338,7 +305,7 @@ impl Policy {
             Self::GlobalAndOwn(own) => match (reach, ip_of(address)) {
                 (Reach::Global, _) => true,
                 (Reach::Private, Some(ip)) => {
-                    !is_link_local(ip) && own.iter().any(|own| own.contains(ip))
+                    !is_link_local(ip) && own.iter().any(|own| own.contains(&ip))
                 }
                 (Reach::Private, None) | (Reach::Loopback | Reach::Memory, _) => false,
             },
@@ -429,8 +396,9 @@ mod tests {
 
     #[test]
     fn a_home_node_dials_its_own_subnet_only() {
-        let own =
-            |ip: &str, prefix| Policy::GlobalAndOwn(vec![Subnet::new(ip.parse().unwrap(), prefix)]);
+        let own = |ip: &str, prefix| {
+            Policy::GlobalAndOwn(vec![IpNet::new(ip.parse().unwrap(), prefix).unwrap()])
+        };
         let policy = own("192.168.1.20", 24);
         assert!(policy.allows(&addr("/ip4/192.168.1.77/tcp/1")));
         assert!(!policy.allows(&addr("/ip4/192.168.2.77/tcp/1")));

@@ -314,7 +314,6 @@ mod tests {
     use libp2p::multiaddr::Protocol;
 
     use super::*;
-    use crate::net::addr::Subnet;
 
     fn addr(port: u16) -> Multiaddr {
         format!("/ip4/203.0.113.9/tcp/{port}").parse().unwrap()
@@ -345,7 +344,7 @@ mod tests {
 
     #[test]
     fn private_addresses_of_other_homes_are_not_dialled() {
-        let own = Subnet::new("192.168.1.20".parse().unwrap(), 24);
+        let own = "192.168.1.20/24".parse().unwrap();
         let mut book = AddressBook::new(PeerId::random(), Policy::GlobalAndOwn(vec![own]));
         let private: Multiaddr = "/ip4/192.168.1.77/tcp/1".parse().unwrap();
         let [remote, near] = [PeerId::random(), PeerId::random()];

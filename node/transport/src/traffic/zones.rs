@@ -6,18 +6,19 @@ use std::{
     time::Duration,
 };
 
+use ipnet::IpNet;
 use libp2p::Multiaddr;
 use opus_swarm::meter::Zone;
 use web_time::Instant;
 
-use crate::net::addr::{Reach, Subnet, own_subnets, reach_of};
+use crate::net::addr::{Reach, own_subnets, reach_of};
 
 /// The interfaces are read again after this time.
 const AGE_MAX: Duration = Duration::from_secs(30);
 
 /// The subnets of this machine's interfaces, and when they were read.
 #[derive(Debug, Default)]
-pub(super) struct Zones(Mutex<Option<(Instant, Vec<Subnet>)>>);
+pub(super) struct Zones(Mutex<Option<(Instant, Vec<IpNet>)>>);
 
 impl Zones {
     pub(super) fn of(&self, ip: IpAddr) -> Zone {
@@ -31,12 +32,12 @@ impl Zones {
     }
 }
 
-fn zone_of(ip: IpAddr, own: &[Subnet]) -> Zone {
+fn zone_of(ip: IpAddr, own: &[IpNet]) -> Zone {
     let is_private = reach_of(&Multiaddr::from(ip)) == Some(Reach::Private);
-    if own.iter().any(|subnet| subnet.ip() == ip) {
+    if own.iter().any(|subnet| subnet.addr() == ip) {
         // The kernel delivers packets for its own addresses over loopback.
         Zone::Loopback
-    } else if is_private && own.iter().any(|subnet| subnet.contains(ip)) {
+    } else if is_private && own.iter().any(|subnet| subnet.contains(&ip)) {
         Zone::Local
     } else {
         Zone::Remote
@@ -50,7 +51,7 @@ mod tests {
     #[test]
     fn only_private_addresses_in_own_subnets_are_local() {
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
-        let own = ["192.168.1.5", "203.0.113.5"].map(|at| Subnet::new(ip(at), 24));
+        let own = ["192.168.1.5", "203.0.113.5"].map(|at| IpNet::new(ip(at), 24).unwrap());
         let cases = [
             ("192.168.1.5", Zone::Loopback),
             ("192.168.1.9", Zone::Local),
