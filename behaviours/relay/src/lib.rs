@@ -111,6 +111,7 @@ mod context;
 mod dedup;
 mod digest;
 mod flow;
+mod flow_ends;
 mod forward;
 mod hasher;
 mod header;
@@ -137,6 +138,7 @@ pub use crate::{
     config::{BufferConfig, CompleteConfig, Config, SinkConfig, TimedConfig},
     dedup::{Dedup, DedupResult},
     flow::{FlowId, program_id},
+    flow_ends::{FlowEndTable, FlowSender, precedes_first_frame},
     forward::{Forward, Purpose},
     header::{
         BadFrame, FLAG_ACK_NOW, FLAG_COMPLETE, FLAG_LAST, FLAG_SEALED, FLAG_STANDBY, FRAME_MAX,

@@ -84,8 +84,8 @@ async fn request(
         }
     };
     let attached = attached.map_err(refused)?;
-    if let Some(after) = after
-        .filter(|after| role != Role::Sink && !super::flow_ends::precedes_first_frame(after.seq))
+    if let Some(after) =
+        after.filter(|after| role != Role::Sink && !opus_relay::precedes_first_frame(after.seq))
     {
         ctx.handle
             .data()
