@@ -7,8 +7,8 @@
 //! each one. The *origin*, where the owner has deployed, also collects the replicas' output.
 //!
 //! The machine, [`Spread`], keeps no content. The node's store reads and writes the pieces, which a
-//! [`manifest`] lists. [`CopyProgress`] and [`ReleaseChoice`] make the decisions about each copy.
-//! [`compat`] has version 1 of the protocol.
+//! [`manifest`] lists. [`CopyProgress`], [`CopyRoom`] and [`ReleaseChoice`] make the decisions
+//! about each copy, and [`Standby`] about its process. [`compat`] has version 1 of the protocol.
 //!
 //! Weaknesses: the root is trusted with the roster, and each node with its report. A node can
 //! claim a copy that it does not keep. Copies go to the first nodes that report, wherever they are.
@@ -28,6 +28,8 @@ mod holding;
 mod machine;
 pub mod manifest;
 mod progress;
+mod room;
+mod standby;
 #[cfg(test)]
 mod tests;
 mod tracker;
@@ -37,11 +39,13 @@ mod wire;
 pub use crate::{
     choice::ReleaseChoice,
     command::{Command, Event, HostingTerms, PieceRef},
-    compat::{Config, Fetch, ITEM_BYTES_MAX},
+    compat::ITEM_BYTES_MAX,
     digest::Digest,
     holding::Holding,
     machine::Spread,
     progress::{CopyFacts, CopyProgress, DiskCommand},
+    room::{CopyRoom, RoomShortage},
+    standby::{Standby, StandbyFacts, StandbyStop},
     transfer::WINDOW_BYTES_MAX,
     wire::{Holder, HolderDuty, HolderRoster, HolderState, Message, PART_BYTES},
 };

@@ -1,6 +1,6 @@
 //! This node's copy of one application: its files, its room and the release that it can serve.
 //!
-//! [`CopyProgress`] and [`ReleaseChoice`] decide. This file does the work on the disk.
+//! [`CopyProgress`], [`CopyRoom`] and [`ReleaseChoice`] decide. This file works on the disk.
 
 use std::{collections::BTreeSet, fs, io, path::PathBuf, time::Duration};
 
@@ -9,8 +9,8 @@ use opus_apps::{ContentKind, Precedence, Release};
 use opus_content::PieceDir;
 use opus_core::Time;
 use opus_fetch::{
-    CopyFacts, CopyProgress, Digest, DiskCommand, HolderDuty, HolderState, ReleaseChoice,
-    manifest::Piece,
+    CopyFacts, CopyProgress, CopyRoom, Digest, DiskCommand, HolderDuty, HolderState, ReleaseChoice,
+    RoomShortage, manifest::Piece,
 };
 
 use super::{
@@ -26,8 +26,6 @@ use crate::{
 
 /// A complete copy waits this long for a spec that the disk has lost.
 const ORPHAN_TIME: Duration = Duration::from_secs(7 * 86_400);
-/// Room for machine code, as a multiple of the component's size.
-const COMPILED_FACTOR: u64 = 3;
 
 /// An empty file that marks a copy as uploaded by a local user.
 const UPLOADED_FILE: &str = "uploaded";
@@ -35,9 +33,7 @@ const UPLOADED_FILE: &str = "uploaded";
 pub(super) struct LocalCopy {
     dir: PieceDir,
     pub(super) is_uploaded: bool,
-    pub(super) used_bytes: u64,
-    /// Room for the rest of the current release.
-    pub(super) promised_bytes: u64,
+    pub(super) room: CopyRoom,
     /// The version of the spec at the last poll.
     version: Precedence,
     progress: CopyProgress,
@@ -58,10 +54,9 @@ impl LocalCopy {
         let kept_until = now + durable.complete().map_or(UPLOAD_TIME, |_| ORPHAN_TIME);
         Self {
             is_uploaded: dir.path().join(UPLOADED_FILE).exists(),
-            used_bytes: dir.measure(),
+            room: CopyRoom::new(dir.measure()),
             durable,
             dir,
-            promised_bytes: 0,
             version: Precedence::default(),
             progress: CopyProgress::default(),
             choice: ReleaseChoice::NONE,
@@ -75,7 +70,7 @@ impl LocalCopy {
 
     /// Stores pieces from the owner. Errors: they exceed `room`, or the disk fails.
     pub(super) fn put(&mut self, now: Time, pieces: &[Bytes], room: u64) -> io::Result<()> {
-        let limit = self.used_bytes.saturating_add(room);
+        let limit = self.room.limit(room);
         // After an error, the next poll deletes the upload.
         let mut upload = std::mem::take(&mut self.upload);
         self.swept = None;
@@ -83,7 +78,10 @@ impl LocalCopy {
         let digests: Vec<_> = pieces.iter().map(|piece| Digest::of(piece)).collect();
         for (piece, digest) in pieces.iter().zip(&digests) {
             if self.read(digest).is_none() {
-                if self.used_bytes + PieceDir::room_for(piece.len() as u64) > limit {
+                if !self
+                    .room
+                    .fits(PieceDir::room_for(piece.len() as u64), limit)
+                {
                     self.kept_until = now;
                     let cause = "limits.disk is reached, or the disk is full";
                     return Err(io::Error::new(io::ErrorKind::QuotaExceeded, cause));
@@ -95,7 +93,7 @@ impl LocalCopy {
         fs::create_dir_all(self.dir.path())?;
         fs::write(self.dir.path().join(UPLOADED_FILE), [])?;
         self.is_uploaded = true;
-        self.used_bytes = self.used_bytes.max(1);
+        self.room.on_uploaded();
         upload.add(now, digests);
         self.upload = upload;
         Ok(())
@@ -139,10 +137,10 @@ impl LocalCopy {
 
     /// Deletes the files if their time is over. Returns whether any are left.
     pub(super) fn expire(&mut self, now: Time) -> bool {
-        if self.used_bytes > 0 && now >= self.kept_until.max(self.upload.until) {
+        if self.room.used_bytes() > 0 && now >= self.kept_until.max(self.upload.until) {
             self.delete();
         }
-        self.used_bytes > 0
+        self.room.used_bytes() > 0
     }
 
     /// Advances the copy, and completes the terms of `app`. Returns the machine's new inventory.
@@ -174,7 +172,7 @@ impl LocalCopy {
                 }
                 DiskCommand::Withdraw => {
                     inventory = Some(Vec::new());
-                    *room = room.saturating_add(std::mem::take(&mut self.promised_bytes));
+                    *room = self.room.withdraw(*room);
                 }
                 DiskCommand::List => match self.list(now, app, run, room) {
                     Ok(pieces) => inventory = Some(pieces),
@@ -186,12 +184,14 @@ impl LocalCopy {
         }
         self.settle_promise(app, run);
 
-        app.terms.has_content = self.used_bytes > 0;
+        app.terms.has_content = self.room.used_bytes() > 0;
         app.terms.is_watched = now < self.watched_until;
         app.terms.state = self.state(now, run);
         let current = app.content.current;
-        if self.used_bytes == 0 && !facts.is_needed() && current.bytes > *room {
-            app.terms.state.problem = Some(lacks_room(current.bytes, *room));
+        if !facts.is_needed()
+            && let Some(shortage) = self.room.shortage_of_spare(current.bytes, *room)
+        {
+            app.terms.state.problem = Some(lacks_room(shortage));
         }
         inventory
     }
@@ -296,7 +296,7 @@ impl LocalCopy {
             self.fall_back(app);
         }
 
-        let limit = room.saturating_add(self.used_bytes + std::mem::take(&mut self.promised_bytes));
+        let limit = self.room.begin_listing(*room);
         if let Some(manifest) = &inventory.manifest {
             if manifest.files().iter().map(|it| it.bytes).sum::<u64>() != release.bytes {
                 return Err("the manifest does not match the spec".to_owned());
@@ -306,7 +306,7 @@ impl LocalCopy {
                 && app.must_attach
                 && !self.dir.compiled(manifest).exists()
             {
-                needed += COMPILED_FACTOR * release.bytes;
+                needed += CopyRoom::for_machine_code(release.bytes);
             }
         }
 
@@ -321,11 +321,7 @@ impl LocalCopy {
                 .map_err(|error| error.to_string())?;
         }
 
-        let free = limit.saturating_sub(self.used_bytes);
-        *room = free
-            .checked_sub(needed)
-            .ok_or_else(|| lacks_room(needed, free))?;
-        self.promised_bytes = needed;
+        *room = self.room.promise(needed, limit).map_err(lacks_room)?;
         self.progress
             .on_listed(&inventory.pieces, inventory.manifest.is_some());
         Ok(inventory.pieces)
@@ -346,17 +342,15 @@ impl LocalCopy {
             self.swept = Some(kept.clone());
             self.dir
                 .keep_only(kept.into_iter().flatten().collect::<BTreeSet<_>>());
-            self.used_bytes = self.dir.measure();
+            self.room.on_measured(self.dir.measure());
         }
     }
 
-    /// Frees the promised room when neither pieces nor machine code will be added.
     fn settle_promise(&mut self, app: &HostedApp, run: &RunState) {
         let has_result =
             run.result(app.terms.manifest).is_some() || self.choice.rejection().is_some();
-        if self.progress.is_whole() && (has_result || !app.must_attach) {
-            self.promised_bytes = 0;
-        }
+        let awaits_runner = app.must_attach && !has_result;
+        self.room.settle(self.progress.is_whole(), awaits_runner);
     }
 
     fn state(&mut self, now: Time, run: &RunState) -> HolderState {
@@ -379,9 +373,7 @@ impl LocalCopy {
     fn write(&mut self, piece: &[u8]) -> io::Result<()> {
         self.dir.write(piece)?;
         self.durable.on_write();
-        let bytes = PieceDir::room_for(piece.len() as u64);
-        self.used_bytes += bytes;
-        self.promised_bytes = self.promised_bytes.saturating_sub(bytes);
+        self.room.on_written(PieceDir::room_for(piece.len() as u64));
         Ok(())
     }
 
@@ -389,15 +381,16 @@ impl LocalCopy {
         if let Err(error) = fs::remove_dir_all(self.dir.path()) {
             tracing::debug!(%error, "failed to delete hosted content");
         }
-        self.used_bytes = self.dir.measure();
+        self.room.on_measured(self.dir.measure());
         self.choice.pause();
         self.is_uploaded = false;
         self.durable = DurableReleases::default();
     }
 }
 
-fn lacks_room(needed: u64, room: u64) -> String {
-    let [needed, room] = [needed, room].map(|it| Unit::Bytes.about(it));
+fn lacks_room(shortage: RoomShortage) -> String {
+    let needed = Unit::Bytes.about(shortage.needed_bytes);
+    let room = Unit::Bytes.about(shortage.free_bytes);
     format!(
         "it needs at least {needed} more, but has room for {room}: its disk is nearly full, or \
          limits.disk is reached"
