@@ -249,7 +249,8 @@ impl Plan {
         self.replicas.contains(&node) || self.streams.iter().any(|it| it.senders.contains(&node))
     }
 
-    pub(crate) fn has_program(&self, node: usize) -> bool {
+    /// Whether any program runs at the node. Such a node never dies.
+    pub fn has_program(&self, node: usize) -> bool {
         let receives = self.streams.iter().any(|it| it.receivers.contains(&node));
         receives || self.sends(node) || self.clients.contains(&node)
     }

@@ -7,11 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use opus_core::{ClusterRef, Time};
 use opus_dicast::{Dicast, cluster::View, label::Label};
-use opus_stack::Node;
 
 use crate::{
     driver::{Driver, id_of, node_of},
-    host::SimEnvelope,
+    host::StackHost,
 };
 
 /// Machines whose state is loaded into the caches together.
@@ -67,7 +66,7 @@ pub struct Census {
 impl<'a> Hierarchy<'a> {
     /// Takes a snapshot of all hosts of `driver`. Each host is read once, because a large network
     /// does not fit into the processor's caches.
-    pub fn of(driver: &'a Driver<Node<impl SimEnvelope>>) -> Self {
+    pub fn of(driver: &'a Driver<impl StackHost>) -> Self {
         let nodes: Vec<usize> = driver.hosts().map(|(node, _)| node).collect();
         let mut positions = read_machines(driver, &nodes, |agent, dicast, _| {
             let roles = dicast.agent_views().map(|view| AgentRole {
@@ -185,7 +184,7 @@ impl<'a> Hierarchy<'a> {
     /// a parent as long as they fit under one.
     pub fn misplaced(
         &self,
-        driver: &Driver<Node<impl SimEnvelope>>,
+        driver: &Driver<impl StackHost>,
         labels: &[Option<Label>],
         size_min: usize,
     ) -> BTreeSet<Label> {
@@ -222,8 +221,10 @@ impl<'a> Hierarchy<'a> {
     }
 
     /// Whether the node considers itself a member of a cluster whose agent does not list it.
-    pub fn is_evicted(&self, driver: &Driver<Node<impl SimEnvelope>>, node: usize) -> bool {
-        let leaf = driver.host(node).and_then(|host| host.dicast().leaf());
+    pub fn is_evicted(&self, driver: &Driver<impl StackHost>, node: usize) -> bool {
+        let leaf = driver
+            .host(node)
+            .and_then(|host| host.stack().dicast().leaf());
         leaf.is_some_and(|(view, _)| {
             let role = self.roles.get(&view.cluster);
             role.is_some_and(|role| role.view.roster.find(id_of(node)).is_none())
@@ -258,7 +259,7 @@ impl<'a> Hierarchy<'a> {
     }
 
     /// Computes the summary counts.
-    pub fn census(&self, driver: &Driver<Node<impl SimEnvelope>>) -> Census {
+    pub fn census(&self, driver: &Driver<impl StackHost>) -> Census {
         let mut census = Census::default();
         for (node, _) in driver.hosts() {
             census.alive += 1;
@@ -283,13 +284,13 @@ impl<'a> Hierarchy<'a> {
 /// Applies `read` to each of `nodes` with its dicast machine and local time, on all threads.
 /// Panics if a node is not running.
 pub(crate) fn read_machines<'a, U: Send>(
-    driver: &'a Driver<Node<impl SimEnvelope>>,
+    driver: &'a Driver<impl StackHost>,
     nodes: &[usize],
     read: impl Fn(usize, &'a Dicast, Time) -> U + Sync,
 ) -> Vec<U> {
     let machine = |&node: &usize| {
         let host = driver.host(node).expect("the node is running");
-        (node, host.dicast(), driver.local_time(node))
+        (node, host.stack().dicast(), driver.local_time(node))
     };
     let machines: Vec<_> = nodes.iter().map(machine).collect();
     let groups: Vec<_> = machines.chunks(READ_GROUP).collect();

@@ -78,6 +78,15 @@ pub trait Host: fmt::Debug {
     fn note(event: &Self::Event) -> Option<String>;
 }
 
+/// A host that runs a [`Node`], whose machines the checks read.
+pub trait StackHost: Host {
+    /// The node's envelope.
+    type Envelope: SimEnvelope;
+
+    /// The node.
+    fn stack(&self) -> &Node<Self::Envelope>;
+}
+
 /// The categories in which messages are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tally {
@@ -243,6 +252,14 @@ impl<E: SimEnvelope> Host for Node<E> {
             NodeEvent::Site(event) => Some(format!("{event:?}")),
             NodeEvent::Relay(event) => Some(format!("{event:?}")),
         }
+    }
+}
+
+impl<E: SimEnvelope> StackHost for Node<E> {
+    type Envelope = E;
+
+    fn stack(&self) -> &Self {
+        self
     }
 }
 

@@ -7,16 +7,23 @@
 //! 2. The faults of the schedule begin and end.
 //! 3. In the calm, the demand for slots halves, and everything must work again.
 //!
+//! The simulator adds a hosted site, a held connection and an expulsion; see `owners.rs`.
+//!
 //! A failing seed runs again with fewer faults, to find the shortest schedule that still fails.
 //!
-//! Limits: the neighbour mesh is fixed, and there is no Kademlia. A client reaches a replica in no
+//! Limits: the neighbour mesh is fixed, and there is no Kademlia. A lookup reaches a replica in no
 //! time. Senders do not resend frames after a restart of their node. They never fall silent,
 //! because the nodes pass on no notices of gaps.
 
 mod agents;
+mod connection;
+mod expulsion;
 mod faults;
+mod hosting;
 mod invariants;
 mod network;
+mod node;
+mod owners;
 mod run;
 mod service;
 mod streams;
@@ -33,7 +40,7 @@ pub use self::{
     agents::AgentFault,
     town::{TownOutcome, TownScenario},
 };
-use self::{network::Variant, run::WholeRun};
+use self::{network::Variant, owners::OwnerPlan, run::WholeRun};
 use crate::kind::{RunOptions, ScenarioError, ScenarioKind, within};
 
 /// Runs that shrinking may take. A schedule has about ten faults, which need about twenty.
@@ -113,9 +120,19 @@ impl Scenario {
         plan
     }
 
+    fn owners(&self, plan: &Plan, variant: Variant) -> OwnerPlan {
+        if self.faulty.is_empty() && !variant.is_stack_only {
+            OwnerPlan::draw(plan)
+        } else {
+            OwnerPlan::default()
+        }
+    }
+
     fn play(&self, plan: &Plan, variant: Variant) -> (WholeOutcome, Vec<Breach>) {
         let recovery = Duration::from_secs(self.recovery_s);
-        let run = |agents| WholeRun::new(plan, variant).play(recovery, agents);
+        let run = |agents| {
+            WholeRun::new(plan, self.owners(plan, variant), variant).play(recovery, agents)
+        };
         let runs = self.faulty.iter().map(|&fault| run(Some(fault)));
         let worst =
             runs.max_by_key(|(it, breaches)| (breaches.len(), it.penalties, it.longest_wait_ms));
@@ -129,7 +146,7 @@ impl Scenario {
             let same = breaches.into_iter().find(|it| it.promise == breach.promise);
             same.map(|same| breach = same).is_some()
         });
-        format!("{breach}\n{shortest}")
+        format!("{breach}\n{shortest}{}", self.owners(plan, variant))
     }
 }
 

@@ -304,9 +304,17 @@ impl<H: Host> Driver<H> {
                 .filter(|&at| at <= self.now);
             since.is_some_and(|since| self.now.since(since) >= self.options.idle)
         };
-        if !(due(one, other) && due(other, one)) || self.relays.is_reserved(one, other) {
-            return;
+        if due(one, other) && due(other, one) && !self.relays.is_reserved(one, other) {
+            self.close(one, other);
         }
+    }
+
+    /// Lets `one` close its connection to `other`, if it has one.
+    pub(crate) fn close(&mut self, one: usize, other: usize) {
+        let Some(connection) = self.connection(one, other) else {
+            return;
+        };
+
         let at = match self
             .network
             .send_in_order(self.now, one, other, CLOSE_BYTES)

@@ -58,11 +58,11 @@ pub(super) struct Measurements {
 
 /// Returns the tree position that each node currently reports.
 pub(crate) fn claims(
-    driver: &Driver<opus_stack::Node<impl crate::host::SimEnvelope>>,
+    driver: &Driver<impl crate::host::StackHost>,
     overlay: OverlayId,
 ) -> Vec<Option<ReportedPosition>> {
     let claim = |node| {
-        let status = driver.host(node)?.overlay().status(overlay)?;
+        let status = driver.host(node)?.stack().overlay().status(overlay)?;
         Some(ReportedPosition {
             parent: status.parent.map(node_of),
             path: status.path.iter().copied().map(node_of).collect(),

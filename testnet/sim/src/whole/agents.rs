@@ -6,7 +6,7 @@ use opus_site::routes::{Replica, RouteMessage};
 use opus_stack::Message;
 use serde::Deserialize;
 
-use super::network::WholeNetwork;
+use super::{network::WholeNetwork, node::WholeMessage};
 use crate::driver::Tamper;
 
 /// One `[[faulty]]` table. It applies to every agent.
@@ -30,7 +30,7 @@ impl AgentFault {
             network.driver.command(node, Command::Reachable(false));
         }
         for node in (0..network.driver.len()).filter(|it| !network.plan.replicas.contains(it)) {
-            let tamper: Tamper<Message> = match self {
+            let tamper: Tamper<WholeMessage> = match self {
                 Self::MuteAgent => mute,
                 Self::EmptyLists => |message, _| edit_list(message, |_, list| list.clear()),
                 Self::DeadReplicas => misdirect,
@@ -49,11 +49,11 @@ impl AgentFault {
 }
 
 /// Receivers ignore the list of an unknown service.
-pub(super) fn mute(message: &mut Message, _: &mut Rng) {
+pub(super) fn mute(message: &mut WholeMessage, _: &mut Rng) {
     edit_list(message, |overlay, _| *overlay = OverlayId(0));
 }
 
-fn misdirect(message: &mut Message, _: &mut Rng) {
+fn misdirect(message: &mut WholeMessage, _: &mut Rng) {
     edit_list(message, |_, list| {
         for replica in list {
             replica.contact.id = NodeId::from_index(0);
@@ -61,8 +61,9 @@ fn misdirect(message: &mut Message, _: &mut Rng) {
     });
 }
 
-fn edit_list(message: &mut Message, edit: fn(&mut OverlayId, &mut Vec<Replica>)) {
-    if let Message::Site(opus_site::Message::Route { overlay, word }) = message
+fn edit_list(message: &mut WholeMessage, edit: fn(&mut OverlayId, &mut Vec<Replica>)) {
+    if let WholeMessage::Stack(message) = message
+        && let Message::Site(opus_site::Message::Route { overlay, word }) = message
         && let RouteMessage::Found { replicas, .. } = word
     {
         edit(overlay, replicas);

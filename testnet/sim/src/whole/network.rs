@@ -1,6 +1,6 @@
 //! The nodes of a plan: their links, configurations, stored specs and restarts.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use opus_apps::{AppKind, AppRef, Component, Delivery, SignedApp, Spec, overlay_of, owner_of};
 use opus_chaos::{App, Breach, DEADLINE, Misconduct, Observation, Plan, check_safety};
@@ -9,9 +9,16 @@ use opus_dicast::{Scope, aggregate::KeyId};
 use opus_model::Matrix;
 use opus_net::{Conditions, Network, Shape};
 use opus_site::{AttachOptions, Command, DirectoryCommand, Lending, Role, lending::Connectivity};
-use opus_stack::{Config, MachineCommand, Message, Node, Surroundings};
+use opus_stack::{Config, MachineCommand, Node, Surroundings};
 use rand::{RngExt, seq::IndexedRandom};
 
+use super::{
+    node::{
+        Gate, MemoryStore, NetworkKeys, PieceDisk, PlantedDefect, TunnelEnds, WholeMessage,
+        WholeNode,
+    },
+    owners::OwnerPlan,
+};
 use crate::{
     driver::{Driver, DriverOptions, Tamper, id_of},
     programs::NETWORK,
@@ -19,6 +26,8 @@ use crate::{
 
 /// Market slots of each node.
 pub(super) const SLOTS: u32 = 4;
+/// The name in the spec of the hosted site.
+pub(super) const SITE_NAME: &str = "site";
 /// Secret key of the owner of all applications.
 const OWNER: [u8; 32] = [7; 32];
 /// Random public nodes that each node keeps connected, besides the first two nodes.
@@ -34,18 +43,29 @@ pub(super) struct Variant {
     /// Changes the configuration of every node.
     pub(super) configure: Option<fn(&mut Config)>,
     /// Changes the messages of every node.
-    pub(super) tamper: Option<Tamper<Message>>,
+    pub(super) tamper: Option<Tamper<WholeMessage>>,
+    pub(super) defect: Option<PlantedDefect>,
+    /// Omits the [`OwnerPlan`], so that fetch, tunnel and member stay idle.
+    pub(super) is_stack_only: bool,
 }
 
 /// The simulated nodes, and the history of what was observed at them.
 #[derive(Debug)]
 pub(super) struct WholeNetwork<'a> {
     pub(super) plan: &'a Plan,
-    pub(super) driver: Driver<Node>,
+    pub(super) driver: Driver<WholeNode>,
     pub(super) history: Vec<(Time, Observation)>,
     pub(super) seed: Seed,
     /// The configuration that all nodes share.
     pub(super) config: Config,
+    pub(super) owners: OwnerPlan,
+    /// Present in a closed network.
+    pub(super) keys: Option<Arc<NetworkKeys>>,
+    /// The beginning of the faults, once they have begun.
+    pub(super) faulty_since: Option<Time>,
+    /// Whether all faults have ended.
+    pub(super) is_calm: bool,
+    defect: Option<PlantedDefect>,
     disks: Vec<Disk>,
     /// The overlay of each of [`App::ALL`].
     overlays: [OverlayId; 4],
@@ -59,11 +79,13 @@ pub(super) struct WholeNetwork<'a> {
 struct Disk {
     boots: u64,
     specs: Vec<Vec<u8>>,
+    pieces: PieceDisk,
+    admission: Option<Vec<u8>>,
 }
 
 impl<'a> WholeNetwork<'a> {
     /// Creates the network without running nodes.
-    pub(super) fn new(plan: &'a Plan, variant: Variant) -> Self {
+    pub(super) fn new(plan: &'a Plan, owners: OwnerPlan, variant: Variant) -> Self {
         let seed = Seed::new(plan.seed);
         let mut driver = driver_for(plan, variant.encode);
         connect(&mut driver, plan, seed);
@@ -81,11 +103,20 @@ impl<'a> WholeNetwork<'a> {
         if let Some(configure) = variant.configure {
             configure(&mut config);
         }
-        Self::with_driver(plan, driver, config)
+
+        let is_closed = owners.expulsion.is_some();
+        let keys = is_closed.then(|| Arc::new(NetworkKeys::new(seed, plan.nodes.len())));
+        config.overlays.site.charter = keys.as_ref().map(|keys| keys.network.network().charter());
+        Self {
+            owners,
+            keys,
+            defect: variant.defect,
+            ..Self::with_driver(plan, driver, config)
+        }
     }
 
     /// Like [`Self::new`], with the caller's routers, mesh and configuration.
-    pub(super) fn with_driver(plan: &'a Plan, driver: Driver<Node>, config: Config) -> Self {
+    pub(super) fn with_driver(plan: &'a Plan, driver: Driver<WholeNode>, config: Config) -> Self {
         let owner = owner_of(&OWNER);
         Self {
             plan,
@@ -93,6 +124,11 @@ impl<'a> WholeNetwork<'a> {
             history: Vec::new(),
             seed: Seed::new(plan.seed),
             config,
+            owners: OwnerPlan::default(),
+            keys: None,
+            faulty_since: None,
+            is_calm: false,
+            defect: None,
             disks: vec![Disk::default(); plan.nodes.len()],
             overlays: App::ALL.map(|app| overlay_of(app.name(), &owner)),
             owner,
@@ -100,10 +136,15 @@ impl<'a> WholeNetwork<'a> {
         }
     }
 
-    /// Starts a node with its stored specs.
+    /// Starts a node with its stored data.
     pub(super) fn start(&mut self, node: usize) {
         self.disks[node].boots += 1;
-        let Disk { boots, specs } = self.disks[node].clone();
+        let Disk {
+            boots,
+            specs,
+            pieces,
+            admission,
+        } = self.disks[node].clone();
         let seed = self.seed.derive("node", node as u64);
         let is_public = !self.driver.is_hidden(node);
         let helpers = self.driver.kept(node).map(id_of).map(Contact::bare);
@@ -125,7 +166,26 @@ impl<'a> WholeNetwork<'a> {
             id: id_of(node),
             hint: router.map(Hint::behind).unwrap_or_default(),
         };
-        let host = Node::with_all_machines(config, me, &seed, boots);
+
+        let stack = Node::with_all_machines(config, me.clone(), &seed, boots);
+        let tunnels = TunnelEnds::new(seed.derive("tunnels", boots).rng(), self.defect);
+        let mut host = WholeNode::new(stack, tunnels);
+        if let Some(keys) = &self.keys {
+            host.gate = Some(Gate::new(keys, node, admission.as_deref(), self.defect));
+        }
+        if let Some(site) = &self.owners.site
+            && site.nodes().any(|willing| willing == node)
+        {
+            let rng = seed.derive("store", boots).rng();
+            host.store = Some(MemoryStore::new(
+                me,
+                self.site_name(),
+                pieces,
+                rng,
+                self.defect,
+            ));
+        }
+
         if boots == 1 {
             self.driver.start(node, host);
         } else {
@@ -143,7 +203,13 @@ impl<'a> WholeNetwork<'a> {
     pub(super) fn stop(&mut self, node: usize, is_silent: bool) {
         if let Some(host) = self.driver.host(node) {
             let specs = host.site().apps().map(|row| row.app.signed.encode());
-            self.disks[node].specs = specs.collect();
+            let disk = &mut self.disks[node];
+            disk.specs = specs.collect();
+            disk.admission = host.gate.as_ref().map(|gate| gate.admission.encode());
+            if let Some(store) = &host.store {
+                disk.pieces = store.disk.clone();
+            }
+
             self.driver.crash(node, is_silent);
         }
     }
@@ -172,14 +238,19 @@ impl<'a> WholeNetwork<'a> {
             // Only a service with a program has a demand for slots.
             spec.components = vec![Component::Wasm([1; 32])];
         }
-        let signed = SignedApp::sign(&spec, NETWORK, &OWNER).expect("the spec is valid");
+        self.deploy_spec(node, version, &spec);
+        self.record(Observation::Deployed { app, node, version });
+    }
+
+    /// Signs a spec, and deploys it with the command `id`.
+    pub(super) fn deploy_spec(&mut self, node: usize, id: u64, spec: &Spec) {
+        let signed = SignedApp::sign(spec, NETWORK, &OWNER).expect("the spec is valid");
         let deploy = Command::Deploy {
-            id: version,
+            id,
             signed: signed.encode(),
             dry_run: false,
         };
         self.command(node, deploy);
-        self.record(Observation::Deployed { app, node, version });
     }
 
     /// Requests an attachment, and returns its id.
@@ -210,7 +281,8 @@ impl<'a> WholeNetwork<'a> {
 
     pub(super) fn misbehave(&mut self, node: usize, conduct: Option<Misconduct>) {
         let rng = self.seed.derive("misconduct", node as u64).rng();
-        self.driver.misbehave(node, conduct, Node::relay, rng);
+        self.driver
+            .misbehave(node, conduct, |host| host.relay(), rng);
         for overlay in self.overlays {
             let parent = self.active(node).and_then(|it| it.site().edges(overlay)?.0);
             if let (Some(Misconduct::Complains), Some(peer)) = (conduct, parent) {
@@ -248,7 +320,7 @@ impl<'a> WholeNetwork<'a> {
     }
 
     /// The node, if it runs and is not paused.
-    pub(super) fn active(&self, node: usize) -> Option<&Node> {
+    pub(super) fn active(&self, node: usize) -> Option<&WholeNode> {
         let host = self.driver.host(node);
         host.filter(|_| !self.driver.is_paused(node))
     }
@@ -275,6 +347,21 @@ impl<'a> WholeNetwork<'a> {
         breaches
     }
 
+    /// Whether the faults began at least `at` ago.
+    pub(super) fn has_reached(&self, at: Duration) -> bool {
+        self.faulty_since
+            .is_some_and(|begin| self.driver.now().since(begin) >= at)
+    }
+
+    /// The number of a node's starts.
+    pub(super) fn boots(&self, node: usize) -> u64 {
+        self.disks[node].boots
+    }
+
+    pub(super) fn site_name(&self) -> AppRef {
+        AppRef::new(SITE_NAME, self.owner)
+    }
+
     pub(super) fn name(&self, app: App) -> AppRef {
         AppRef::new(app.name(), self.owner)
     }
@@ -289,7 +376,7 @@ pub(super) fn bytes_per_s(kbit_per_s: u32) -> u64 {
 }
 
 /// Creates a driver with the plan's delays and uplinks.
-pub(super) fn driver_for(plan: &Plan, encode: bool) -> Driver<Node> {
+pub(super) fn driver_for(plan: &Plan, encode: bool) -> Driver<WholeNode> {
     let seed = Seed::new(plan.seed);
     let all: Vec<usize> = (0..plan.nodes.len()).collect();
     let rtt_ms = |one, other| 2e3 * plan.delay(one, other).as_secs_f64();
@@ -328,7 +415,7 @@ pub(super) fn driver_for(plan: &Plan, encode: bool) -> Driver<Node> {
 }
 
 /// Adds the plan's routers and the neighbour mesh.
-fn connect(driver: &mut Driver<Node>, plan: &Plan, seed: Seed) {
+fn connect(driver: &mut Driver<WholeNode>, plan: &Plan, seed: Seed) {
     let mut public: Vec<usize> = (0..plan.nodes.len()).collect();
     public.retain(|&node| !plan.nodes[node].is_behind_router);
 

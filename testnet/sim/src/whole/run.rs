@@ -13,9 +13,13 @@ use opus_stack::NodeEvent;
 use super::{
     WholeOutcome,
     agents::AgentFault,
+    connection::EchoConnection,
+    expulsion::Expulsion,
     faults::ActiveFaults,
+    hosting::HostedSite,
     invariants::{Invariants, check_hierarchy},
     network::{Variant, WholeNetwork},
+    owners::OwnerPlan,
     service::{ServiceClients, add_replica},
     streams::StreamPrograms,
 };
@@ -37,6 +41,9 @@ pub(super) struct WholeRun<'a> {
     network: WholeNetwork<'a>,
     programs: StreamPrograms,
     clients: ServiceClients,
+    site: Option<HostedSite>,
+    connection: Option<EchoConnection>,
+    expulsion: Option<Expulsion>,
     faults: ActiveFaults,
     invariants: Invariants,
     breaches: Vec<Breach>,
@@ -44,11 +51,15 @@ pub(super) struct WholeRun<'a> {
 }
 
 impl<'a> WholeRun<'a> {
-    pub(super) fn new(plan: &'a Plan, variant: Variant) -> Self {
-        let network = WholeNetwork::new(plan, variant);
+    pub(super) fn new(plan: &'a Plan, owners: OwnerPlan, variant: Variant) -> Self {
+        let network = WholeNetwork::new(plan, owners, variant);
+        let expulsion = network.owners.expulsion.zip(network.keys.as_ref());
         Self {
             programs: StreamPrograms::new(plan),
             clients: ServiceClients::new(plan, network.seed.derive("clients", 0).rng()),
+            site: None,
+            connection: network.owners.connection.map(EchoConnection::new),
+            expulsion: expulsion.map(|(plan, keys)| Expulsion::new(plan, keys)),
             faults: ActiveFaults::default(),
             invariants: Invariants::new(&network),
             breaches: Vec::new(),
@@ -99,9 +110,11 @@ impl<'a> WholeRun<'a> {
         for app in App::ALL {
             self.network.deploy(app, 0);
         }
+        self.site = self.network.owners.site.clone().map(HostedSite::new);
         self.settle(recovery)?;
 
         let begin = self.network.driver.now();
+        self.network.faulty_since = Some(begin);
         if let Some(fault) = agents {
             self.clients.longest_wait_ticks = 0;
             while self.network.driver.now() < begin + plan.faulty {
@@ -126,6 +139,7 @@ impl<'a> WholeRun<'a> {
         }
         self.run_until(begin + plan.faulty);
 
+        self.network.is_calm = true;
         self.clients.halve_demand();
         self.settle(recovery)
     }
@@ -141,6 +155,13 @@ impl<'a> WholeRun<'a> {
             let mut failing = check_recovery(network.plan, &network.history, begin + waited);
             failing.extend(check_hierarchy(network));
             failing.extend(self.clients.check_slots(network));
+            if let Some(site) = &self.site {
+                failing.extend(site.check_recovery(network));
+            }
+            if let Some(expulsion) = &self.expulsion {
+                failing.extend(expulsion.check_recovery(network));
+            }
+
             if failing.is_empty() {
                 return Some(waited);
             }
@@ -165,6 +186,7 @@ impl<'a> WholeRun<'a> {
             self.faults.tick(&mut self.network);
             self.programs.tick(&mut self.network);
             self.clients.tick(&mut self.network, TICKS_PER_S);
+            self.tick_owners();
             if u64::from(self.ticks).is_multiple_of(TICKS_PER_S) {
                 self.poll_nodes();
                 let breaches = self.invariants.check(&self.network, &self.faults);
@@ -174,10 +196,25 @@ impl<'a> WholeRun<'a> {
         }
     }
 
+    fn tick_owners(&mut self) {
+        if let Some(expulsion) = &mut self.expulsion {
+            self.breaches.extend(expulsion.tick(&mut self.network));
+        }
+        if let Some(site) = &mut self.site {
+            self.breaches.extend(site.tick(&mut self.network));
+        }
+        if let Some(connection) = &mut self.connection {
+            connection.tick(&mut self.network);
+        }
+    }
+
     fn handle_events(&mut self) {
         let network = &mut self.network;
         while let Some((node, event)) = network.driver.poll_event() {
             self.programs.on_event(network, &event);
+            if let Some(site) = &mut self.site {
+                site.on_event(&event);
+            }
             if let NodeEvent::Site(Event::Attached { att, overlay, .. }) = event
                 && overlay == network.overlay(App::Service)
             {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use opus_chaos::{App, FrameId, Observation, Plan};
 use opus_core::{NodeId, Time};
-use opus_relay::{Delivery, Predecessor};
+use opus_relay::{Delivery, FlowEndTable, FlowSender, Predecessor};
 use opus_site::{AttachOptions, Command, Event, Role};
 use opus_stack::NodeEvent;
 
@@ -29,10 +29,21 @@ struct StreamProgram {
     next: u64,
     /// Of a sender: the time and the sequence number of its last frame.
     last: Option<(Time, u64)>,
+    /// Of a sender: its node's record of the flow.
+    ends: StoredFlowEnds,
     /// Of a receiver: when it first attached.
     since: Option<Time>,
     /// Of a receiver: the last sequence number from each source.
     positions: BTreeMap<NodeId, u64>,
+}
+
+/// A node's table of flow ends, and its file.
+#[derive(Debug, Default)]
+struct StoredFlowEnds {
+    table: FlowEndTable,
+    file: Vec<u8>,
+    /// The run of the node that has read the file.
+    boots: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,7 +167,7 @@ impl StreamPrograms {
 }
 
 impl StreamProgram {
-    const fn new(app: App, node: usize, role: Role) -> Self {
+    fn new(app: App, node: usize, role: Role) -> Self {
         Self {
             app,
             node,
@@ -164,6 +175,7 @@ impl StreamProgram {
             state: ProgramState::Detached,
             next: 0,
             last: None,
+            ends: StoredFlowEnds::default(),
             since: None,
             positions: BTreeMap::new(),
         }
@@ -173,11 +185,10 @@ impl StreamProgram {
         let now = network.driver.now();
         if let Some((at, seq)) = self.last {
             let age = now.since(at);
-            let (overlay, source) = (network.overlay(self.app), id_of(self.node));
-            network.driver.mutate(self.node, |host, now| {
-                host.set_predecessor(now, overlay, source, Predecessor { seq, age });
-            });
+            self.state_predecessor(network, Predecessor { seq, age });
         }
+        self.ends.boots = network.boots(self.node);
+
         let options = AttachOptions {
             positions: self.positions.clone().into_iter().collect(),
             since: now.since(self.since.unwrap_or(now)),
@@ -185,6 +196,26 @@ impl StreamProgram {
         };
         let att = network.attach(self.node, self.app, self.role, options);
         self.state = ProgramState::Attaching(att);
+    }
+
+    /// Lets the node decide where the flow ended, for a sender that continues `after` that frame.
+    fn state_predecessor(&mut self, network: &mut WholeNetwork<'_>, after: Predecessor) {
+        let now_ms = wall_clock_ms(network);
+        let sender = self.sender(network);
+        let ends = &mut self.ends;
+        if ends.boots == network.boots(self.node) {
+            ends.table.close(sender);
+        } else {
+            ends.table = FlowEndTable::restore(now_ms, &ends.file);
+        }
+        ends.table.resume(now_ms, sender, after);
+        ends.file = ends.table.encode();
+
+        for (source, predecessor) in ends.table.predecessors(now_ms, sender.overlay) {
+            network.driver.mutate(self.node, |host, now| {
+                host.set_predecessor(now, sender.overlay, source, predecessor);
+            });
+        }
     }
 
     /// Offers the next frame. If the node refuses it, the next tick offers it again.
@@ -200,9 +231,25 @@ impl StreamProgram {
             host.publish(now, overlay, 0, &payloads, false)
         });
         if let Some(Ok(sent)) = sent {
+            let sender = self.sender(network);
+            if self
+                .ends
+                .table
+                .on_sent(wall_clock_ms(network), sender, sent.seq, false)
+            {
+                self.ends.file = self.ends.table.encode();
+            }
+
             self.last = Some((network.driver.now(), sent.seq));
             self.next += 1;
             network.record(Observation::Sent(frame));
+        }
+    }
+
+    fn sender(&self, network: &WholeNetwork<'_>) -> FlowSender {
+        FlowSender {
+            overlay: network.overlay(self.app),
+            source: id_of(self.node),
         }
     }
 
@@ -212,4 +259,8 @@ impl StreamProgram {
             ProgramState::Detached | ProgramState::Left => None,
         }
     }
+}
+
+const fn wall_clock_ms(network: &WholeNetwork<'_>) -> u64 {
+    network.driver.now().as_micros() / 1_000
 }

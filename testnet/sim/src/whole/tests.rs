@@ -1,11 +1,16 @@
 //! Planted defects that the scenario must find, and the seeds that have found real ones.
 
+use opus_chaos::Disturbance;
 use opus_core::{OverlayId, Rng};
 use opus_market::cell;
 use opus_overlay::wire::{Body, OfferKind};
 use opus_stack::{Config, Message};
 
-use super::*;
+use super::{
+    node::{PlantedDefect, WholeMessage},
+    *,
+};
+use crate::driver::DriverOptions;
 
 /// Seeds within which each planted defect must show.
 const SEEDS_TO_FIND: u64 = 40;
@@ -32,29 +37,65 @@ fn assert_found(promise: &str, defect: Variant) {
         let plan = SMALL.plan(seed);
         let (_, breaches) = SMALL.play(&plan, defect);
         let is_broken = breaches.iter().any(|it| it.promise == promise);
-        is_broken && SMALL.play(&plan, Variant::default()).1.is_empty()
+        is_broken && SMALL.play(&plan, stack_only()).1.is_empty()
     };
     assert!((0..SEEDS_TO_FIND).any(finds), "no seed breaks {promise}");
+}
+
+/// Like [`assert_found`], with all protocols. It runs only the seeds that `may_show` the defect.
+fn assert_planted_found(
+    promise: &str,
+    defect: PlantedDefect,
+    may_show: fn(&Plan, OwnerPlan) -> bool,
+) {
+    let healthy = Variant {
+        encode: true,
+        ..Variant::default()
+    };
+    let defective = Variant {
+        defect: Some(defect),
+        ..Variant::default()
+    };
+    let finds = |plan: &Plan| {
+        let (_, breaches) = SMALL.play(plan, defective);
+        breaches.iter().any(|breach| breach.promise == promise)
+    };
+
+    let plans = (0..SEEDS_TO_FIND).map(|seed| SMALL.plan(seed));
+    let mut promising = plans.filter(|plan| may_show(plan, OwnerPlan::draw(plan)));
+    let plan = promising.find(finds).expect("some seed breaks the promise");
+
+    let (_, breaches) = SMALL.play(&plan, healthy);
+    assert!(breaches.is_empty(), "{}\n{plan}", breaches[0]);
+}
+
+fn stack_only() -> Variant {
+    Variant {
+        is_stack_only: true,
+        ..Variant::default()
+    }
 }
 
 fn configured(configure: fn(&mut Config)) -> Variant {
     Variant {
         configure: Some(configure),
-        ..Variant::default()
+        ..stack_only()
     }
 }
 
-fn tampered(tamper: fn(&mut Message, &mut Rng)) -> Variant {
+fn tampered(tamper: fn(&mut WholeMessage, &mut Rng)) -> Variant {
     Variant {
         tamper: Some(tamper),
-        ..Variant::default()
+        ..stack_only()
     }
 }
 
 #[test]
 fn finds_a_site_that_never_compares_its_specs() {
     let defect = tampered(|message, _| {
-        if let Message::Site(message @ opus_site::Message::Digest { .. }) = message {
+        if let WholeMessage::Stack(message) = message
+            && let Message::Site(message @ opus_site::Message::Digest { .. }) = message
+        {
             let (items, after) = (Vec::new(), None);
             *message = opus_site::Message::Pull { items, after };
         }
@@ -66,7 +107,8 @@ fn finds_a_site_that_never_compares_its_specs() {
 fn finds_an_overlay_that_searches_only_once() {
     // Only a member that has had a parent knows an epoch. Its later searches reach no member.
     let defect = tampered(|message, _| {
-        if let Message::Overlay(message) = message
+        if let WholeMessage::Stack(message) = message
+            && let Message::Overlay(message) = message
             && matches!(&message.body, Body::Offer(offer) if offer.kind == OfferKind::Orphan)
             && message.epoch > 0
         {
@@ -97,13 +139,50 @@ fn finds_a_dicast_that_never_evicts() {
 #[test]
 fn finds_a_market_that_counts_demand_twice() {
     let defect = tampered(|message, _| {
-        if let Message::Trader(message) = message
+        if let WholeMessage::Stack(message) = message
+            && let Message::Trader(message) = message
             && let cell::Message::Offer(offer) = message.as_mut()
         {
             offer.demand.0.iter_mut().for_each(|it| it.slots *= 2.0);
         }
     });
     assert_found("slots", defect);
+}
+
+#[test]
+fn finds_a_holder_that_hides_its_full_disk() {
+    assert_planted_found("copies", PlantedDefect::HidesFullDisk, |_, owners| {
+        let site = owners.site.unwrap();
+        site.full_disks.iter().any(|full| {
+            full.during.end == Duration::MAX && site.updates.last() > Some(&full.during.start)
+        })
+    });
+}
+
+#[test]
+fn finds_a_tunnel_that_never_resumes() {
+    assert_planted_found(
+        "needless-reset",
+        PlantedDefect::NeverResumes,
+        |plan, owners| {
+            let ends = owners.connection.unwrap();
+            plan.schedule.iter().any(|fault| {
+                let separates =
+                    fault.nodes.contains(&ends.client) != fault.nodes.contains(&ends.replica);
+                let is_cut = matches!(fault.what, Disturbance::Cut | Disturbance::OneWayCut { .. });
+                is_cut && separates && fault.lasts > DriverOptions::default().silence
+            })
+        },
+    );
+}
+
+#[test]
+fn finds_a_member_that_keeps_expelled_peers() {
+    assert_planted_found(
+        "expelled-peer",
+        PlantedDefect::KeepsExpelledPeers,
+        |_, owners| owners.expulsion.is_some(),
+    );
 }
 
 #[test]
@@ -119,12 +198,14 @@ fn clients_of_faulty_agents_need_the_bypass() {
     }
 }
 
+/// These seeds show their defects with the stack alone. Other traffic would change their timing.
 fn assert_passes(seed: u64) -> WholeOutcome {
-    let outcome = SCENARIO.run(seed, RunOptions::default()).unwrap();
+    let plan = SCENARIO.plan(seed);
+    let (outcome, breaches) = SCENARIO.play(&plan, stack_only());
     assert!(
-        outcome.failures.is_empty(),
+        breaches.is_empty(),
         "{}",
-        outcome.failures.join("\n")
+        SCENARIO.explain(&plan, stack_only(), breaches[0].clone())
     );
     outcome
 }

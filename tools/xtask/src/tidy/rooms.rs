@@ -39,6 +39,12 @@ const LIBP2P: Rule = Rule {
     fix: "go through opus-ipc (applications) or through a Machine (protocols)",
 };
 
+const SIMULATED: Rule = Rule {
+    name: "simulated",
+    why: "a protocol that the simulator lacks never meets the others under drawn faults",
+    fix: "run it in testnet/sim/src/whole, check its promises there, and plant a defect in it",
+};
+
 /// A workspace crate and its allowed dependencies.
 #[derive(Debug)]
 pub(super) struct Room {
@@ -122,7 +128,8 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-net", "testnet/net", Kind::Pure, "core model"),
     room("opus-optimum", "testnet/optimum", Kind::Pure, "model"),
     room("opus-sim", "testnet/sim", Kind::Pure,
-        "apps chaos core dicast market model net optimum overlay probe relay site stack"),
+        "apps chaos core dicast fetch market member model net optimum overlay probe relay site \
+         stack tunnel"),
     room("opus-lab", "testnet/lab", Kind::Network,
         "apps chaos core dicast fetch harness ipc market model net overlay probe relay runtime \
          config member samples site swarm transport"),
@@ -184,7 +191,26 @@ const RUNTIMES: [&str; 9] = [
 
 /// Checks the members of the workspace against the table.
 pub(super) fn check(members: &BTreeMap<String, Member>) -> Vec<Finding> {
-    members.values().flat_map(check_member).collect()
+    let findings = members.values().flat_map(check_member);
+    findings.chain(check_simulator(members)).collect()
+}
+
+/// The simulator must itself depend on each pure crate in `behaviours`.
+fn check_simulator(members: &BTreeMap<String, Member>) -> Vec<Finding> {
+    let Some(simulator) = members.get("opus-sim") else {
+        return Vec::new();
+    };
+
+    let manifest = format!("{}/Cargo.toml", simulator.dir);
+    let mut findings = Vec::new();
+    for room in ROOMS {
+        let is_protocol = room.is_pure() && room.dir.starts_with("behaviours/");
+        if is_protocol && members.contains_key(room.name) && !simulator.normal.contains(room.name) {
+            let what = format!("opus-sim lacks {}", room.name);
+            findings.push(Finding::new(&manifest, 0, &SIMULATED, what));
+        }
+    }
+    findings
 }
 
 fn check_member(member: &Member) -> Vec<Finding> {

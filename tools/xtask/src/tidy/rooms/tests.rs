@@ -99,3 +99,17 @@ fn reports_unknown_or_misplaced_crate() {
         [("room", "opus-core belongs in behaviours/core".to_owned())]
     );
 }
+
+#[test]
+fn rejects_a_simulator_that_lacks_a_protocol() {
+    let members = [
+        member("testnet/sim", &["opus-fetch"], &["opus-tunnel"], &[]),
+        member("behaviours/fetch", &[], &[], &[]),
+        member("behaviours/tunnel", &[], &[], &[]),
+        member("behaviours/swarm", &[], &[], &[]),
+    ];
+    let findings = check(&members.map(|member| (member.name.clone(), member)).into());
+
+    assert_eq!(findings.len(), 1);
+    assert_eq!(findings[0].what, "opus-sim lacks opus-tunnel");
+}
