@@ -39,7 +39,6 @@ mod wire;
 pub use crate::{
     choice::ReleaseChoice,
     command::{Command, Event, HostingTerms, PieceRef},
-    compat::ITEM_BYTES_MAX,
     digest::Digest,
     holding::Holding,
     machine::Spread,

@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Time for which a replica that leaves still accepts clients: the TTL of its DNS records.
 const DRAIN_MIN: Duration = Duration::from_secs(3);
 /// Maximum time for which requests in progress delay SIGTERM.
-pub(super) const DRAIN_MAX: Duration = Duration::from_secs(60);
+pub(super) const DRAIN_MAX: Duration = opus_fetch::Standby::DRAIN_MAX;
 /// Processor time of a slot, cores.
 const SLOT_CORES: f32 = 0.1;
 

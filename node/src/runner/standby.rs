@@ -1,21 +1,15 @@
-//! Decides when the process of a hosted application starts and stops.
+//! Starts the process of a hosted application on demand, and stops it when [`Standby`] decides.
 //!
 //! The node keeps the listener, so clients wait in its backlog while no process runs. Processes
 //! without a lease share a bounded number of places, and yield them to applications that wait.
 
-use std::{io, net::TcpListener, time::Duration};
+use std::{io, net::TcpListener};
 
 use opus_apps::ContentKind;
+use opus_fetch::{Standby, StandbyFacts, StandbyStop};
 use tokio::{net::TcpStream, sync::watch, time::sleep};
 
-use super::{MEMORY_PER_SLOT, desired::Grant, replica::DRAIN_MAX, tenant::Tenant};
-
-/// Time without requests after which a process without a lease stops.
-const IDLE_MAX: Duration = Duration::from_secs(15);
-/// Interval between two decisions, which is that of the process's reports.
-const INTERVAL: Duration = Duration::from_millis(250);
-/// Two places let one component call another, even at a node without slots.
-const PLACES_MIN: u64 = 2;
+use super::{MEMORY_PER_SLOT, desired::Grant, tenant::Tenant};
 
 /// Waits for a prepared release and, without leased `slots`, for a client and a place.
 pub(super) async fn until_needed(
@@ -42,10 +36,15 @@ pub(super) async fn until_needed(
 /// Returns whether a place was free.
 fn take_place(tenant: &Tenant) -> bool {
     let config = tenant.runner.0.settings.current();
-    let places = u64::from(config.market.slots).min(config.limits.memory_bytes / MEMORY_PER_SLOT);
-    tenant.runner.0.unleased.send_if_modified(|apps| {
-        (apps.len() as u64) < places.max(PLACES_MIN) && apps.insert(tenant.app.overlay)
-    })
+    let places = Standby::places(
+        config.market.slots,
+        config.limits.memory_bytes / MEMORY_PER_SLOT,
+    );
+    tenant
+        .runner
+        .0
+        .unleased
+        .send_if_modified(|apps| (apps.len() as u64) < places && apps.insert(tenant.app.overlay))
 }
 
 /// Frees the application's place, if it has one.
@@ -60,34 +59,26 @@ pub(super) async fn until_needless(
     kind: Option<ContentKind>,
     grants: watch::Receiver<Option<Grant>>,
 ) -> &'static str {
-    let mut requests = 0;
-    let mut used_at = tenant.runner.now();
-    let mut leased_at = None;
+    let mut standby = Standby::new(tenant.runner.now());
     while tenant.kind() == kind {
         let now = tenant.runner.now();
         if grants.borrow().as_ref().is_some_and(|it| it.slots > 0) {
             free_place(tenant);
-            leased_at = Some(now);
+            standby.on_leased(now);
         } else if let Some(work) = &*tenant.work.borrow() {
-            let is_busy = work.totals.clients > 0;
-            if std::mem::replace(&mut requests, work.totals.requests) != requests || is_busy {
-                used_at = now;
-            }
-            // A long download continues in a free place.
-            leased_at.take_if(|at| now - *at > DRAIN_MAX && take_place(tenant));
-            // Its persistent connections close, so their clients move to the leased replicas.
-            if leased_at.is_some_and(|at| !is_busy || now - at > DRAIN_MAX) {
-                return "its lease has ended";
-            }
-            if now - used_at > IDLE_MAX {
-                return "it has no requests";
-            }
-            let has_had_turn = requests > 0 || now - used_at > INTERVAL * 2;
-            if has_had_turn && !is_busy && tenant.runner.0.unleased.receiver_count() > 0 {
-                return "another application needs its memory";
+            let facts = StandbyFacts {
+                requests: work.totals.requests,
+                is_busy: work.totals.clients > 0,
+                is_place_wanted: tenant.runner.0.unleased.receiver_count() > 0,
+            };
+            match standby.poll(now, facts, || take_place(tenant)) {
+                Some(StandbyStop::LeaseEnded) => return "its lease has ended",
+                Some(StandbyStop::Idle) => return "it has no requests",
+                Some(StandbyStop::Displaced) => return "another application needs its memory",
+                None => {}
             }
         }
-        sleep(INTERVAL).await;
+        sleep(Standby::INTERVAL).await;
     }
     "the new release is of another kind"
 }
