@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::StreamExt;
+use futures::future::poll_fn;
 use libp2p::{Multiaddr, PeerId, Swarm, identity};
 use opus_config::LinkPrices;
 use opus_core::{Contact, Hint, NodeId, Seed};
@@ -14,6 +14,7 @@ use opus_dicast::Dicast;
 use opus_fetch::compat::Fetch;
 use opus_market::cell::Trader;
 use opus_overlay::Overlay;
+use opus_poll::poll_swarm;
 use opus_probe::Probe;
 use opus_relay::Forward;
 use opus_site::{Command, Site};
@@ -268,7 +269,7 @@ impl Runtime {
         let mut polls = tokio::time::interval(wiring::POLL_INTERVAL);
         loop {
             tokio::select! {
-                event = core.swarm().select_next_some() => core.on_swarm_event(event),
+                event = poll_fn(|cx| poll_swarm(core.swarm(), cx)) => core.on_swarm_event(event),
                 request = requests.recv() => match request {
                     Some(request) => request(&mut core),
                     None => return,

@@ -116,9 +116,10 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-config", "node/config", Kind::Network, "apps core ipc keys overlay site swarm text"),
     room("opus-transport", "node/transport", Kind::Network,
         "config core dicast fetch ipc market model overlay probe relay site swarm"),
+    room("opus-poll", "node/poll", Kind::Network, "transport"),
     room("opus-runtime", "node/runtime", Kind::Network,
         "apps config core dicast fetch fuzz-targets ipc market model overlay probe relay site \
-         content keys member places stack swarm transport tunnel text"),
+         content keys member places poll stack swarm transport tunnel text"),
     room("opus-node", "node", Kind::Network,
         "apps config content core fetch fuzz-targets harness member \
          ipc keys market model probe relay runtime samples \
