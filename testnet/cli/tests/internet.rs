@@ -36,9 +36,10 @@ fn passes(case: &str) {
     assert!(has_passed, "the case did not run: {report}{errors}");
 
     println!("{report}");
-    for miss in report.lines().filter(|it| it.starts_with("known miss:")) {
+    let has_figures = |line: &&str| line.starts_with("PASS") || line.starts_with("known miss:");
+    for line in report.lines().filter(has_figures) {
         // The test runner hides the output of `eprintln!` when a test passes.
-        writeln!(io::stderr(), "{miss}").unwrap();
+        writeln!(io::stderr(), "{line}").unwrap();
     }
 }
 

@@ -160,7 +160,7 @@ pub async fn run_inside(options: &Options) -> anyhow::Result<ExitCode> {
 
 /// Prints the result of a case. Returns whether it passed.
 fn report(case: &Case, result: &anyhow::Result<Duration>, notes: &[String]) -> bool {
-    let (name, limit) = (case.name, scaled(case.limit));
+    let (name, limit) = (case.name, case.limit);
     let (passed, text) = match result {
         Ok(took) => {
             let seconds = took.as_secs_f64();

@@ -9,10 +9,7 @@ use std::{
 
 use anyhow::{Context, bail, ensure};
 use opus_chaos::{Disturbance, Fault, FaultKind, Plan, PlanBounds, Shutdown};
-use opus_harness::{
-    chaos::{self, Testbed, Tolerance},
-    scaled,
-};
+use opus_harness::chaos::{self, Testbed, Tolerance};
 use opus_ipc::client::{Dial, Paths};
 use rustix::process::Signal;
 
@@ -43,8 +40,8 @@ pub(super) async fn chaos(bed: &mut Bed, limit: Duration) -> anyhow::Result<Dura
     let mut plan = Plan::draw(seed.context("OPUS_SEED is no number")?, &bounds);
     plan.add_restores();
     let tolerance = Tolerance {
-        slack: scaled(SLACK),
-        recovery: scaled(limit),
+        slack: SLACK,
+        recovery: limit,
     };
     let mut testbed = Namespaces::start(bed, &plan).await?;
     let outcome = chaos::run(&plan, &mut testbed, tolerance).await;

@@ -170,7 +170,7 @@ impl Conference<'_> {
 
     /// Ends the rooms, and returns the faults of the recordings.
     async fn close(self, segments: u32, limit: Duration) -> anyhow::Result<Vec<String>> {
-        let deadline = Instant::now() + scaled(limit);
+        let deadline = Instant::now() + limit;
         let mut misses = Vec::new();
         for room in ROOMS {
             let mut end = self.live(SOURCE, &format!("end {room} --key owner.key"))?;

@@ -6,7 +6,6 @@ use std::{
 };
 
 use anyhow::ensure;
-use opus_harness::{scaled, time_factor};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout_at},
@@ -65,8 +64,8 @@ async fn echo_beside_download(bed: &mut Bed, nat: Nat, via: &str) -> anyhow::Res
     bed.note(format!(
         "median {median:.0?}, download {used:.2} of the line"
     ));
-    ensure!(median <= scaled(ECHO_MAX), "the echo is slow");
-    ensure!(used >= 0.7 / time_factor(), "the download is slow");
+    ensure!(median <= ECHO_MAX, "the echo is slow");
+    ensure!(used >= 0.7, "the download is slow");
     Ok(echoes[echoes.len() - 1])
 }
 
@@ -111,10 +110,7 @@ pub(super) async fn relay_limit(bed: &mut Bed, _: Duration) -> anyhow::Result<Du
     bed.note(format!("wire {wire:.2}, circuits {parts:.2?} of the limit"));
     let [many, single] = parts;
     ensure!(wire.max(many + single) <= 1.05, "the limit is exceeded");
-    ensure!(
-        many + single >= 0.7 / time_factor(),
-        "the limit is not usable"
-    );
+    ensure!(many + single >= 0.7, "the limit is not usable");
     ensure!(
         many.max(single) <= 1.5 * many.min(single),
         "the relay is unfair"
@@ -137,7 +133,7 @@ pub(super) async fn datagrams(bed: &mut Bed, _: Duration) -> anyhow::Result<Dura
     bed.note(format!(
         "{missed:.1} % lost or late, plain UDP {plain:.1} %"
     ));
-    let is_close = missed <= plain + 5.0 * time_factor();
+    let is_close = missed <= plain + 5.0;
     ensure!(is_close && !forwarded.is_empty(), "datagrams are held up");
     forwarded.sort();
     Ok(forwarded[forwarded.len() / 2])

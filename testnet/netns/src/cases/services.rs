@@ -40,7 +40,7 @@ pub(super) async fn gateway(bed: &mut Bed, limit: Duration) -> anyhow::Result<Du
     let _replica = served(bed, &homes).await?;
     let waited = bed.relayed("a1", RELAY_WAIT_MAX).await?;
     let figure = "seconds for which a new network had no relay";
-    bed.known(figure, waited.as_secs(), scaled(RELAY_WAIT_MAX).as_secs())?;
+    bed.known(figure, waited.as_secs(), RELAY_WAIT_MAX.as_secs())?;
     let mut slowest = Duration::ZERO;
     for host in ["a2", "p1", "p2", "b1", "c1"] {
         slowest = slowest.max(bed.greets(host, limit).await?);

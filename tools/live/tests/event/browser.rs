@@ -9,7 +9,7 @@ use opus_harness::Chromium;
 use serde_json::json;
 
 use crate::{
-    bench::{require_programs, run, run_alone, scaled, until},
+    bench::{require_programs, run, run_alone, until},
     ffmpeg::Ffmpeg,
     http::{offers, variants},
     machine::Network,
@@ -63,8 +63,7 @@ fn picture_keeps_moving_when_relay_source_and_encoder_die() {
         browser
             .until("observer.segment && observer.corner === 0")
             .await;
-        let allowed =
-            scaled(STANDSTILL_MAX) + watch(&mut browser, "no failure", 0).await.standstill;
+        let allowed = STANDSTILL_MAX + watch(&mut browser, "no failure", 0).await.standstill;
 
         let segment = browser.eval("observer.segment").await;
         let serves = |url: &str| segment.as_str().unwrap().starts_with(url);

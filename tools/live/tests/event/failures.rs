@@ -14,7 +14,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::{
-    bench::{eventually, require_programs, run, run_alone, scaled, until},
+    bench::{eventually, require_programs, run, run_alone, until},
     encoder::{Encoder, SEGMENT_BYTES},
     http::{get, offers, playlist, receive_frames, serve},
     machine::{Machine, Network, Relay},
@@ -160,7 +160,7 @@ fn killed_relay_returns_with_the_whole_window() {
         }
         let (took, count) = (started.elapsed(), windows[0].1.len());
         eprintln!("the relay offered {count} segments in two qualities after {took:.1?}");
-        assert!(took <= scaled(Duration::from_secs(15)));
+        assert!(took <= Duration::from_secs(15));
         // The oldest segments leave the window meanwhile, so this takes a sample of the newer ones.
         for (quality, window) in windows {
             for listed in window.iter().rev().step_by(10).take(20) {

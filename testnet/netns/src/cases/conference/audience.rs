@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::Context;
-use opus_harness::{Bench, Chromium, scaled, time_factor};
+use opus_harness::{Bench, Chromium};
 use tokio::time::sleep;
 
 use super::video::{PICTURE, ROOMS, SEGMENT};
@@ -32,8 +32,6 @@ pub(super) struct Spectator {
     log: File,
     /// Longest standstill, apart from the outage and its recovery.
     standstill: Duration,
-    /// The same, counting only the time in which the player was paused or lacked data.
-    dry: Duration,
     /// Distance from the encoder at the end of the recovery.
     recovered: Duration,
     /// Greatest distance under the badge "Live".
@@ -47,7 +45,6 @@ impl Spectator {
             browser: Chromium::start_by(bench, bed.program(HOST, "sh".as_ref())?, &[]).await,
             log: File::create(directory(HOST).join(EVENTS))?,
             standstill: Duration::ZERO,
-            dry: Duration::ZERO,
             recovered: Duration::ZERO,
             live: Duration::ZERO,
         })
@@ -71,19 +68,18 @@ impl Spectator {
 
     /// Watches for `length`, and prints the figures since the previous call.
     pub(super) async fn watch(&mut self, name: &str, length: Duration) -> anyhow::Result<()> {
-        let [standstill, dry, _] = self.phase(name, length).await?;
+        let [standstill, _] = self.phase(name, length).await?;
         self.standstill = self.standstill.max(standstill);
-        self.dry = self.dry.max(dry);
         Ok(())
     }
 
     /// The same for a phase in which only the final distance counts.
     pub(super) async fn recover(&mut self, name: &str, length: Duration) -> anyhow::Result<()> {
-        [_, _, self.recovered] = self.phase(name, length).await?;
+        [_, self.recovered] = self.phase(name, length).await?;
         Ok(())
     }
 
-    async fn phase(&mut self, name: &str, length: Duration) -> anyhow::Result<[Duration; 3]> {
+    async fn phase(&mut self, name: &str, length: Duration) -> anyhow::Result<[Duration; 2]> {
         sleep(length).await;
         let phase = self.browser.eval("finishPhase()").await;
         let (figures, log): ([u64; 4], String) = serde_json::from_value(phase)?;
@@ -93,7 +89,7 @@ impl Spectator {
         print(&format!(
             "{name}: standstill {standstill:.1?}, without data {dry:.1?}, {distance:.1?} behind"
         ));
-        Ok([standstill, dry, distance])
+        Ok([standstill, distance])
     }
 
     /// The address from which the last segment came.
@@ -104,13 +100,10 @@ impl Spectator {
 
     /// Notes the figures, and returns the missed limits.
     pub(super) fn judge(self, bed: &mut Bed) -> Vec<String> {
-        // A busy machine also stops a picture for which the player has data.
-        let is_busy = time_factor() > 1.0;
-        let standstill = if is_busy { self.dry } else { self.standstill };
-        let near = HOLD_BACK + scaled(LATENESS_MAX);
+        let near = HOLD_BACK + LATENESS_MAX;
         let mut misses = Vec::new();
         for (name, value, limit) in [
-            ("standstill", standstill, scaled(STANDSTILL_MAX)),
+            ("standstill", self.standstill, STANDSTILL_MAX),
             ("distance after the outage", self.recovered, near),
             ("distance under \"Live\"", self.live, FAR),
         ] {

@@ -51,9 +51,8 @@ pub(super) async fn complete(
     let mut feed = Feed::open(bed, town, app, source).await?;
     let joined = begun.elapsed();
     let text = format!(
-        "{} receivers joined in {joined:.1?} (limit {:?})",
-        feed.receivers.len(),
-        scaled(join_max)
+        "{} receivers joined in {joined:.1?} (limit {join_max:?})",
+        feed.receivers.len()
     );
 
     for _ in 0..FEED_LINES {
@@ -62,7 +61,7 @@ pub(super) async fn complete(
     feed.delivered().await.context(text.clone())?;
 
     let text = format!("{text}, and had all lines after {:.1?}", begun.elapsed());
-    ensure!(joined <= scaled(join_max), text);
+    ensure!(joined <= join_max, text);
     Ok(text)
 }
 

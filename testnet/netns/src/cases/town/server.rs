@@ -3,7 +3,7 @@
 use std::{fs, time::Duration};
 
 use anyhow::ensure;
-use opus_harness::{errors, scaled};
+use opus_harness::errors;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -109,7 +109,7 @@ async fn all_relayed(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration>
 
 /// Waits until `holds` accepts the server's `status --json`.
 async fn reports(bed: &Bed, what: &str, holds: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
-    let deadline = Instant::now() + scaled(CHANGE_MAX);
+    let deadline = Instant::now() + CHANGE_MAX;
     loop {
         let status: Value = serde_json::from_str(&command(bed, SERVER, "status --json").await?)?;
         if holds(&status) {
