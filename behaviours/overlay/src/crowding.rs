@@ -14,7 +14,8 @@
 //! that backs off is *stuck*, and its offers state its *excess*, the fraction by which it
 //! exceeds its bound. If no child is farther away, the parent *appeals* to its leaves in turn. A
 //! leaf gives way if another parent costs it at most half of that excess. The violator then keeps
-//! the slot against all members with a smaller excess, so the two do not swap again.
+//! the slot against all members with a smaller excess, so the two do not swap again. The leaf
+//! forces out no other child either, because that one could in turn force out the violator.
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
@@ -36,6 +37,9 @@ const YIELDS_MAX: u8 = 3;
 /// A leaf concedes half of the violator's excess, so that noise cannot reverse the exchange.
 const CONCESSION_DIVISOR: u16 = 2;
 
+/// An excess is not verified, so it secures a slot only up to what the largest concession needs.
+const RELIEF_MILLI_MAX: u16 = 200;
+
 /// The demand for this member's slots.
 #[derive(Debug)]
 pub(crate) struct Crowding {
@@ -43,8 +47,15 @@ pub(crate) struct Crowding {
     refused: Option<RefusedViolator>,
     /// When a child was last asked to find another parent.
     last_request: Time,
-    /// Former excess of the children that got their slot by appeal. At most one entry per slot.
-    relieved_milli: BTreeMap<NodeId, u16>,
+    /// The children that got their slot by appeal. At most one entry per slot.
+    reliefs: BTreeMap<NodeId, Relief>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Relief {
+    former_excess_milli: u16,
+    /// The leaf that gave way.
+    leaf: NodeId,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -60,6 +71,8 @@ struct RefusedViolator {
     since: Time,
     /// Its excess if it is stuck, and otherwise 0.
     excess_milli: u16,
+    /// Whether it gave way to one of the present children.
+    has_conceded: bool,
     /// The last appeal on its behalf.
     appeal: Option<Appeal>,
 }
@@ -92,7 +105,7 @@ impl Crowding {
         Self {
             refused: None,
             last_request: Time::ZERO,
-            relieved_milli: BTreeMap::new(),
+            reliefs: BTreeMap::new(),
         }
     }
 
@@ -120,6 +133,10 @@ impl Crowding {
             is_repeat: previous.is_some(),
             since: waiting.map_or(now, |waiting| waiting.since),
             excess_milli: offer.excess_milli.unwrap_or(0),
+            has_conceded: self
+                .reliefs
+                .iter()
+                .any(|(&child, relief)| relief.leaf == from && cx.tree.child(child).is_some()),
             appeal: previous.and_then(|previous| previous.appeal),
         };
 
@@ -151,13 +168,17 @@ impl Crowding {
     }
 
     pub(crate) fn on_child_accepted(&mut self, tree: &TreeState, id: NodeId) {
-        self.relieved_milli
+        self.reliefs
             .retain(|&child, _| child != id && tree.child(child).is_some());
 
         if let Some(violator) = self.refused.take_if(|refused| refused.id == id)
-            && violator.appeal.is_some()
+            && let Some(appeal) = violator.appeal
         {
-            self.relieved_milli.insert(id, violator.excess_milli);
+            let relief = Relief {
+                former_excess_milli: violator.excess_milli.min(RELIEF_MILLI_MAX),
+                leaf: appeal.leaf,
+            };
+            self.reliefs.insert(id, relief);
         }
     }
 
@@ -201,7 +222,10 @@ impl Crowding {
                 slack_us: child.slack_us,
                 members: child.sums.covered,
                 requests: child.requests,
-                relieved_milli: self.relieved_milli.get(&id).copied().unwrap_or(0),
+                relieved_milli: self
+                    .reliefs
+                    .get(&id)
+                    .map_or(0, |relief| relief.former_excess_milli),
             })
             .collect()
     }
@@ -219,6 +243,10 @@ impl RefusedViolator {
             && occupants.iter().all(|child| child.id != appeal.leaf)
         {
             return false;
+        }
+
+        if self.has_conceded != waiting.has_conceded {
+            return waiting.has_conceded;
         }
 
         let distance_decides = occupants
@@ -288,7 +316,9 @@ fn choose_child(
     };
     if let Some(violator) = violator {
         let farther = occupants.iter().filter(|child| violator.outranks(child));
-        let (chosen, pressure) = if violator.yields < YIELDS_MAX || !violator.is_repeat {
+        let is_patient =
+            violator.yields < YIELDS_MAX || !violator.is_repeat || violator.has_conceded;
+        let (chosen, pressure) = if is_patient {
             let tolerant = farther.max_by_key(|it| score(it, it.own_slack_us));
             (tolerant, Pressure::Yield)
         } else {
@@ -330,6 +360,7 @@ mod tests {
             is_repeat: true,
             since: Time::ZERO,
             excess_milli: 0,
+            has_conceded: false,
             appeal: None,
         }
     }
