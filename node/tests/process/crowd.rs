@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use super::{
-    bench::{Bench, Node, PROGRAM, ask_line, eventually, require_built, scaled, until},
+    bench::{Bench, Node, PROGRAM, ask_line, eventually, require_built, until},
     market::users_node,
 };
 
@@ -193,7 +193,7 @@ async fn request(program: &Client, app: &str) -> Result<(), String> {
     let routes = routes.map_err(|error| error.to_string())?;
     let mut failed = Vec::new();
     for at in routes.nodes.iter().flat_map(|node| &node.at) {
-        match timeout(scaled(Duration::from_secs(1)), ask_line(at, "GET colour")).await {
+        match timeout(Duration::from_secs(1), ask_line(at, "GET colour")).await {
             Ok(Ok(answer)) if answer == "NONE\n" => return Ok(()),
             other => failed.push(format!("{at}: {other:?}")),
         }

@@ -73,6 +73,7 @@ pub(crate) fn run(root: &Path, args: &TierArgs, out: &mut impl Write) -> Result<
         for (tests, threads) in [
             (selection.waiting, cores * WAITING_TESTS_PER_CORE),
             (selection.working, threads),
+            (selection.measuring, 1),
         ] {
             if !tests.is_empty() {
                 let name = format!("{}: {} tests, {threads} at once", program.name, tests.len());
@@ -104,6 +105,8 @@ struct TierTests {
     /// Tests that only wait. They never run next to the others.
     waiting: Vec<String>,
     working: Vec<String>,
+    /// Tests that measure time. They run one at a time.
+    measuring: Vec<String>,
     /// Each name is followed by the needs that the machine lacks.
     not_run: Vec<String>,
 }
@@ -121,6 +124,8 @@ fn select(tests: Vec<ListedTest>, tier: Tier, mut has: impl FnMut(&str) -> bool)
             selection
                 .not_run
                 .push(format!("{name} (needs {})", missing.join(", ")));
+        } else if reason.measures_time {
+            selection.measuring.push(name);
         } else if reason.only_waits {
             selection.waiting.push(name);
         } else {
@@ -153,7 +158,7 @@ mod tests {
     fn system_tier_runs_or_names_each_of_its_tests() {
         let selection = with_only_curl(Tier::System);
         assert_eq!(selection.waiting, ["fetches"]);
-        assert_eq!(selection.working, ["races"]);
+        assert_eq!(selection.measuring, ["races"]);
         assert_eq!(selection.not_run, ["plays (needs ffmpeg, mpv)"]);
     }
 

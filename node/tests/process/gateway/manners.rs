@@ -167,7 +167,7 @@ async fn greedy_client_at_one_port_leaves_room_at_all() {
         sleep(Duration::from_millis(500)).await;
 
         for other in ports {
-            let page = timeout(scaled(Duration::from_secs(10)), visit(other, "/")).await;
+            let page = timeout(Duration::from_secs(10), visit(other, "/")).await;
             assert_eq!(
                 page,
                 Ok(Some("page".to_owned())),
@@ -211,7 +211,7 @@ async fn greedy_client_leaves_room_at_dns_and_at_a_replica() {
         }
 
         let mut other = send_from([127, 0, 0, 2], address, whole).await.unwrap();
-        let reply = timeout(scaled(Duration::from_secs(5)), other.read_u8()).await;
+        let reply = timeout(Duration::from_secs(5), other.read_u8()).await;
         assert!(matches!(reply, Ok(Ok(_))), "{port}: {reply:?}");
     }
 }

@@ -73,7 +73,8 @@ pub(super) async fn month(bed: &mut Bed, limit: Duration) -> anyhow::Result<Dura
         let is_offline = status.peers == 0 && (names_key || host != "p1");
         (!is_offline).then(|| format!("has {} peers: {:?}", status.peers, status.cause))
     };
-    bed.settles(limit, offline).await?;
+    let left = bed.settles(limit, offline).await?;
+    ensure!(left <= limit, "the node stays online for {left:.1?}");
     bed.opus("p1", "limit --month none --socket socket").await?;
     let took = bed.agree(limit).await?;
     bed.send("p1", &["p2"], MB, limit).await?;

@@ -12,6 +12,7 @@ pub(super) struct IgnoreReason {
     pub(super) tier: Option<Tier>,
     pub(super) needs: Vec<String>,
     pub(super) only_waits: bool,
+    pub(super) measures_time: bool,
 }
 
 impl IgnoreReason {
@@ -33,6 +34,7 @@ impl IgnoreReason {
                 .map(str::to_owned)
                 .collect(),
             only_waits: text.split("; ").any(|clause| clause == "only waits"),
+            measures_time: text.split("; ").any(|clause| clause == "measures time"),
         }
     }
 }

@@ -3,7 +3,6 @@
 use std::{fmt, time::Duration};
 
 use anyhow::Context;
-use opus_harness::scaled;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
@@ -105,7 +104,7 @@ pub(super) async fn connect(bed: &Bed, shares: &[Share]) -> anyhow::Result<Serve
     }
 
     loop {
-        let deadline = Instant::now() + scaled(ATTEMPT_MAX);
+        let deadline = Instant::now() + ATTEMPT_MAX;
         let mut requests = Vec::new();
         for visit in &waiting {
             requests.push(bed.download(visit.client, FORWARD_PORT, PAGE_BYTES).await);
@@ -123,7 +122,7 @@ pub(super) async fn connect(bed: &Bed, shares: &[Share]) -> anyhow::Result<Serve
         }
 
         served.took = begun.elapsed();
-        if failures.is_empty() || served.took > scaled(RETRIES_MAX) {
+        if failures.is_empty() || served.took > RETRIES_MAX {
             return failures.ensure_none().map(|()| served);
         }
         served.retries += waiting.len();
