@@ -192,7 +192,7 @@ impl ContentStore {
                 apps.get(id)
                     .map_or(!copy.is_uploaded, |it| it.terms.duty != HolderDuty::Origin)
             });
-            if let Some((_, largest)) = foreign.max_by_key(|it| it.1.room.used_bytes()) {
+            if let Some((_, largest)) = foreign.max_by_key(|(_, copy)| copy.room.used_bytes()) {
                 largest.evict(now);
             }
         }
@@ -214,8 +214,8 @@ impl ContentStore {
         }
         self.copies
             .retain(|id, copy| copy.expire(now) || followed.contains_key(id));
-        self.state
-            .set_content_bytes(self.copies.values().map(|it| it.room.used_bytes()).sum());
+        let used = self.copies.values().map(|copy| copy.room.used_bytes());
+        self.state.set_content_bytes(used.sum());
         self.handle.hosting().publish(held, unable);
         commands.insert(0, Command::Follow(me, followed));
         commands
@@ -223,12 +223,12 @@ impl ContentStore {
 
     /// Bytes that further content may take.
     fn room(&self) -> u64 {
-        self.state
-            .set_content_bytes(self.copies.values().map(|it| it.room.used_bytes()).sum());
+        let used = self.copies.values().map(|copy| copy.room.used_bytes());
+        self.state.set_content_bytes(used.sum());
         let promised = self
             .copies
             .values()
-            .map(|it| it.room.promised_bytes())
+            .map(|copy| copy.room.promised_bytes())
             .sum();
         self.state.room_for_content().saturating_sub(promised)
     }
