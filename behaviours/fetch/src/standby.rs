@@ -42,7 +42,7 @@ pub enum StandbyStop {
 }
 
 impl Standby {
-    /// Interval between two decisions, which is that of the process's reports.
+    /// Interval between two decisions. The process reports equally often.
     pub const INTERVAL: Duration = Duration::from_millis(250);
     /// Time without requests after which a process without a lease stops.
     pub const IDLE_MAX: Duration = Duration::from_secs(15);

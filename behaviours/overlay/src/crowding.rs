@@ -37,7 +37,7 @@ const YIELDS_MAX: u8 = 3;
 /// A leaf concedes half of the violator's excess, so that noise cannot reverse the exchange.
 const CONCESSION_DIVISOR: u16 = 2;
 
-/// An excess is not verified, so it secures a slot only up to what the largest concession needs.
+/// Limit on a stored excess, which is not verified. It is twice the largest concession.
 const RELIEF_MILLI_MAX: u16 = 200;
 
 /// The demand for this member's slots.
@@ -275,7 +275,7 @@ impl RefusedViolator {
     }
 }
 
-/// Chooses the leaf after that of `last`. The farthest is first, because a detour adds the smallest
+/// Chooses the next leaf to ask. The farthest is first, because a detour adds the smallest
 /// fraction to its delay.
 fn next_appeal(occupants: &[Occupant], last: Option<Appeal>) -> Option<Appeal> {
     let mut leaves: Vec<&Occupant> = occupants

@@ -7,7 +7,7 @@
 //! | `member`: all other nodes are members | after recovery |
 //!
 //! The expelled node keeps running and dialling until the calm has begun and all others know. It
-//! then stops, because the other promises speak of all running nodes.
+//! then stops, because the other promises apply to all running nodes.
 
 use std::collections::BTreeSet;
 
