@@ -232,7 +232,7 @@ fn relay_ignores_queued_flows_of_a_closed_overlay() {
 
 /// The scenario runs these seeds too, but the owners' traffic changes their timing there.
 #[test]
-#[ignore = "long: twelve networks"]
+#[ignore = "slow: twelve networks"]
 fn seeds_that_found_defects_pass_without_the_owners() {
     for seed in [
         200, 221, 283, 314, 403, 475, 820, 825, 954, 1881, 1913, 42077,
