@@ -44,187 +44,187 @@ fn passes(case: &str) {
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn routers_lines_and_faults_match_their_names() {
     passes("network");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn lines_delay_packets() {
     passes("delay");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn homes_connect_directly_through_common_routers() {
     passes("direct");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn homes_exchange_files_through_routers_with_random_ports() {
     passes("random-ports");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn status_reports_whether_strangers_can_dial() {
     passes("reach");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn gateways_reach_a_replica_at_home() {
     passes("gateway");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn nodes_recover_from_a_new_address() {
     passes("new-address");
 }
 
 #[test]
-#[ignore = "needs routers, releases"]
+#[ignore = "needs routers, releases; measures time"]
 fn released_and_new_nodes_form_one_network() {
     passes("released");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn sinks_receive_the_stream_although_most_relays_are_weak() {
     passes("weak-relays");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn children_miss_no_frame_when_their_parent_stops_carrying() {
     passes("carry-changed");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn source_measures_its_line_and_feeds_one_child() {
     passes("weak-source");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn members_leave_a_parent_whose_line_shrinks() {
     passes("weak-parent");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn upload_limit_holds_over_tcp() {
     passes("up-tcp");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn upload_limit_holds_over_quic() {
     passes("up-quic");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn download_limit_holds_over_quic() {
     passes("down-quic");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn month_is_never_exceeded_and_survives_a_crash() {
     passes("month");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn receiver_stays_within_its_month() {
     passes("month-receiver");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn status_tells_own_bytes_from_carried_ones() {
     passes("accounts");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn download_survives_a_lost_relay_and_a_new_address() {
     passes("relay-lost");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn connection_moves_from_its_relay_to_a_direct_path() {
     passes("to-direct");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn replica_follows_a_flash_crowd() {
     passes("site-crowd");
 }
 
 #[test]
-#[ignore = "needs routers, ffmpeg, chromium"]
+#[ignore = "needs routers, ffmpeg, chromium; measures time"]
 fn conference_survives_a_weak_line_a_crash_and_an_outage() {
     passes("conference-short");
 }
 
 #[test]
-#[ignore = "needs routers, ssh, /usr/sbin/sshd"]
+#[ignore = "needs routers, ssh, /usr/sbin/sshd; measures time"]
 fn ssh_survives_an_outage() {
     passes("ssh-short");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn download_does_not_delay_a_relayed_echo() {
     passes("echo-relayed");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn lost_datagrams_delay_no_others() {
     passes("datagrams");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn default_settings_carry_twenty_homes() {
     passes("town-small");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn server_names_the_setting_that_turns_members_away() {
     passes("server-full");
 }
 
 #[test]
-#[ignore = "needs routers, releases"]
+#[ignore = "needs routers, releases; measures time"]
 fn new_homes_work_with_a_released_server() {
     passes("released-server");
 }
 
 #[test]
-#[ignore = "needs routers, releases"]
+#[ignore = "needs routers, releases; measures time"]
 fn tunnels_work_with_all_released_versions() {
     passes("released-ends");
 }
 
 #[test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 fn node_joins_once_its_bootstrap_name_resolves() {
     passes("late-name");
 }
 
 #[test]
-#[ignore = "needs routers, faketime"]
+#[ignore = "needs routers, faketime; measures time"]
 fn node_with_a_clock_ahead_gets_a_reservation() {
     passes("clock-ahead");
 }
@@ -239,7 +239,7 @@ fn processes(text: &str) -> usize {
 }
 
 #[tokio::test]
-#[ignore = "needs routers"]
+#[ignore = "needs routers; measures time"]
 async fn killed_command_leaves_no_process() {
     let logs = TempDir::new().unwrap();
     let mark = logs.path().to_str().unwrap();

@@ -57,9 +57,10 @@ pub(crate) fn run(root: &Path, args: &TierArgs, out: &mut impl Write) -> Result<
     let cores = thread::available_parallelism()?.get();
     let mut probes = Probes::new(root);
     let mut steps = Steps::default();
-    let mut started = 0;
+    let programs = TestProgram::all(&messages, &metadata.workspace_default_members)?;
+    let mut batches = Vec::new();
     let mut not_run = Vec::new();
-    for program in TestProgram::all(&messages, &metadata.workspace_default_members)? {
+    for program in &programs {
         let selection = select(program.tests()?, tier, |need| probes.has(need));
         not_run.extend(
             selection
@@ -76,11 +77,19 @@ pub(crate) fn run(root: &Path, args: &TierArgs, out: &mut impl Write) -> Result<
             (selection.measuring, 1),
         ] {
             if !tests.is_empty() {
-                let name = format!("{}: {} tests, {threads} at once", program.name, tests.len());
-                steps.run_command(out, &name, &mut program.command_for(&tests, threads))?;
-                started += tests.len();
+                batches.push((program, tests, threads));
             }
         }
+    }
+
+    // Tests that run alone come last, when CI's linters and scenarios have had time to end.
+    batches.sort_by_key(|&(_, _, threads)| threads == 1);
+
+    let mut started = 0;
+    for (program, tests, threads) in batches {
+        let name = format!("{}: {} tests, {threads} at once", program.name, tests.len());
+        steps.run_command(out, &name, &mut program.command_for(&tests, threads))?;
+        started += tests.len();
     }
 
     if tier == Tier::Long {
