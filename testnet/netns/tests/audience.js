@@ -10,8 +10,7 @@ window.observe = (originMs, pictureMs) => {
   const badge = document.getElementById("badge");
   const newPhase = () => ({ standstill: 0, dry: 0, live: 0, log: "" });
   let phase = newPhase();
-  // The first reading sets up the canvas, so it comes before the clock starts.
-  let picture = readPicture();
+  let picture = 0;
   let sampledAt = Date.now();
   let stillMs = 0;
   let dryMs = 0;
@@ -41,11 +40,9 @@ window.observe = (originMs, pictureMs) => {
     const stepMs = Date.now() - sampledAt;
     sampledAt += stepMs;
     stillMs += stepMs;
+    phase.standstill = Math.max(phase.standstill, stillMs);
     // A player that starts again shows black, which reads as 0.
     const shown = readPicture() || picture;
-    // The video plays on while this script waits. The limit keeps a jump from hiding a standstill.
-    const unseenMs = Math.min(Math.max(shown - picture - 1, 0) * pictureMs, stepMs - SAMPLE_MS);
-    phase.standstill = Math.max(phase.standstill, stillMs - Math.max(unseenMs, 0));
     if (shown !== picture) {
       picture = shown;
       stillMs = 0;
