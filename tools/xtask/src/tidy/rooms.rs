@@ -105,13 +105,14 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-tunnel", "behaviours/tunnel", Kind::Pure, "core site"),
     room("opus-swarm", "behaviours/swarm", Kind::Network, "core"),
     room("opus-content", "node/content", Kind::Plain, "apps fetch ipc keys text"),
+    room("opus-features", "node/features", Kind::Plain, ""),
     room("opus-places", "node/places", Kind::Plain, "core"),
     room("opus-text", "node/text", Kind::Plain, ""),
     room("opus-tls", "node/tls", Kind::Plain, "keys text"),
     room("opus-ipc", "node/ipc", Kind::Plain, "core"),
     room("opus-keys", "node/keys", Kind::Plain, "text"),
     room("opus-apphost", "node/apphost", Kind::Plain,
-        "apps content core fetch ipc places web text"),
+        "apps content core features fetch ipc places web text"),
     room("opus-web", "node/web", Kind::Plain, "content fetch ipc places"),
     room("opus-config", "node/config", Kind::Network, "apps core ipc keys overlay site swarm text"),
     room("opus-transport", "node/transport", Kind::Network,
@@ -121,7 +122,7 @@ pub(super) const ROOMS: &[Room] = &[
         "apps config core dicast fetch fuzz-targets ipc market model overlay probe relay site \
          content keys member places poll stack swarm transport tunnel text"),
     room("opus-node", "node", Kind::Network,
-        "apps config content core fetch fuzz-targets harness member \
+        "apps config content core features fetch fuzz-targets harness member \
          ipc keys market model probe relay runtime samples \
          places site swarm tls transport web text"),
     room("opus-chaos", "testnet/chaos", Kind::Pure, "core"),
@@ -145,7 +146,7 @@ pub(super) const ROOMS: &[Room] = &[
         "apps core dicast fetch ipc market model overlay probe relay samples site stack"),
     room("opus-samples", "tools/samples", Kind::Plain, "apps core ipc text"),
     room("opus-live", "tools/live", Kind::Plain,
-        "apps core fuzz-targets harness ipc keys tls text"),
+        "apps core features fuzz-targets harness ipc keys tls text"),
     room("opus-plan", "tools/plan", Kind::Plain, "core market model net optimum sim text"),
     room("opus-bench", "tools/bench", Kind::Plain,
         "core dicast ipc lab model net probe sim stack transport"),
