@@ -15,10 +15,6 @@ use crate::{
 /// release that neither shapes its branch nor repairs it quickly.
 pub(super) const STRENGTH_DOUBTFUL: u16 = 1;
 
-/// Largest excess that a member accepts for another, in thousandths of its bound. The other's need
-/// is not verified, so a false report must cost little.
-const CONCESSION_MILLI_MAX: u16 = 100;
-
 /// The edge towards the root.
 #[derive(Clone, Debug)]
 pub(crate) struct Parent {
@@ -32,8 +28,6 @@ pub(crate) struct Parent {
     /// Its last request to find another parent, received at `pressure_at`.
     pub(super) pressure: Pressure,
     pub(super) pressure_at: Time,
-    /// The excess that this request asks the member to accept.
-    pub(super) concession_milli: Option<u16>,
     /// Its ancestors, nearest first.
     pub(super) path: Vec<Hop>,
     pub(super) path_serial: u32,
@@ -109,7 +103,6 @@ impl Parent {
             rooted: down.rooted,
             pressure: down.pressure,
             pressure_at: now,
-            concession_milli: None,
             path: down.path.clone().unwrap_or_default(),
             path_serial: down.path_serial,
             price: down.price.unwrap_or_default(),
@@ -126,15 +119,6 @@ impl Parent {
             self.pressure
         } else {
             Pressure::None
-        }
-    }
-
-    /// The excess that the member accepts under the current request, in thousandths of its bound.
-    pub(crate) fn concession_milli(&self, local: &Local) -> u16 {
-        if self.pressure(local) == Pressure::Yield {
-            self.concession_milli.unwrap_or(0).min(CONCESSION_MILLI_MAX)
-        } else {
-            0
         }
     }
 

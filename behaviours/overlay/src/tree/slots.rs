@@ -1,7 +1,7 @@
 //! Child slots: their occupants, and the admission of new children.
 //!
 //! An eighth of the slots is reserved for orphans and violators. A member that only wants a cheaper
-//! edge cannot use the reserve.
+//! edge cannot use the reserve. Helpers have extra slots, which a root also gives to violators.
 
 use opus_core::{Contact, HomeRouter, NodeId, Time};
 use opus_model::Position;
@@ -231,6 +231,21 @@ impl TreeState {
         }
         let withheld = kind == OfferKind::Violator && is_promised;
         self.free_slots(kind != OfferKind::Cheaper) > u8::from(withheld)
+            || (kind == OfferKind::Violator && self.has_extra_slot_for_violator(offer))
+    }
+
+    /// Some members are within their bound only as children of the root, so no exchange of children
+    /// helps if they outnumber its slots. Like a helper, such a member must be able to take
+    /// children that cannot be dialled. In a tree with limits, it would cause an eviction.
+    fn has_extra_slot_for_violator(&self, offer: &ParentOffer) -> bool {
+        let is_public = offer.hint.router().is_none();
+        let has_uplink = self.children.len() < self.limits.keep.into();
+
+        self.limits.shares_extra_slots
+            && is_public
+            && has_uplink
+            && !self.are_slots_scarce()
+            && self.has_slot_for_helper()
     }
 
     pub(super) fn has_slot_for_helper(&self) -> bool {
