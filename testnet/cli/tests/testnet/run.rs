@@ -215,3 +215,22 @@ fn recorded_sample_passes_other_seeds_and_fails_worse_runs() {
     fs::write(folder.join("samples/small.toml"), "damaged").unwrap();
     assert!(exits_with(2, folder, &text, "").contains("invalid sample in samples/small.toml"));
 }
+
+#[test]
+#[ignore = "slow: 16 runs of a market"]
+fn stored_sample_passes_other_seeds_and_detects_lost_messages() {
+    let scenario = include_str!("../../../scenarios/market-flash-crowd.toml");
+    let sample = include_str!("../../../scenarios/samples/market-flash-crowd.ci.toml");
+    let folder = TempDir::new().unwrap();
+    let folder = folder.path();
+    fs::create_dir(folder.join("samples")).unwrap();
+    fs::write(folder.join("samples/small.ci.toml"), sample).unwrap();
+
+    // The sample has the seeds 1 to 40.
+    let args = "--ci --seeds 41..=48 --json r.json";
+    exits_with(0, folder, scenario, args);
+
+    let lossy = scenario.replace("loss = 0.01", "loss = 0.2");
+    let notice = exits_with(1, folder, &lossy, args);
+    assert!(notice.contains("p = 0.000"), "{notice}");
+}
