@@ -43,6 +43,16 @@ struct RefusedViolator {
     yields: u8,
     /// Whether it has been refused before, so it has found no other parent.
     is_repeat: bool,
+    /// Start of the shortage.
+    since: Time,
+}
+
+impl RefusedViolator {
+    /// Whether it has probably found another parent. A violator backs off so slowly that it tries
+    /// again within half of the time that it has already waited.
+    fn is_overdue(&self, now: Time) -> bool {
+        now.since(self.at) > config::HEARTBEAT.max(self.at.since(self.since) / 2)
+    }
 }
 
 /// A child, as a candidate for giving up its slot.
@@ -82,7 +92,8 @@ impl Crowding {
             .get(from)
             .map_or(reported_us, |us| us.max(reported_us));
         let waiting = self.waiting(now);
-        if waiting.is_some_and(|it| it.id != from && it.rtt_us <= rtt_us) {
+        let rival = waiting.filter(|other| other.id != from && !other.is_overdue(now));
+        if rival.is_some_and(|rival| rival.rtt_us <= rtt_us) {
             return;
         }
         self.refused = Some(RefusedViolator {
@@ -91,6 +102,7 @@ impl Crowding {
             rtt_us,
             yields: waiting.map_or(0, |it| it.yields),
             is_repeat: waiting.is_some_and(|it| it.id == from),
+            since: waiting.map_or(now, |waiting| waiting.since),
         });
         if self.last_request + config::HEARTBEAT_EARLY <= now {
             self.request_slot(cx, self.refused);
@@ -206,7 +218,22 @@ mod tests {
             rtt_us,
             yields,
             is_repeat: true,
+            since: Time::ZERO,
         }
+    }
+
+    #[test]
+    fn violator_is_overdue_after_half_of_its_wait() {
+        let fresh = refused(30, 0);
+        assert!(!fresh.is_overdue(Time::from_secs(2)));
+        assert!(fresh.is_overdue(Time::from_secs(3)));
+
+        let patient = RefusedViolator {
+            at: Time::from_secs(20),
+            ..fresh
+        };
+        assert!(!patient.is_overdue(Time::from_secs(30)));
+        assert!(patient.is_overdue(Time::from_secs(31)));
     }
 
     fn moves(occupants: &[Occupant], refused: Option<RefusedViolator>) -> (NodeId, Pressure) {

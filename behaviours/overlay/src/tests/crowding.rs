@@ -23,8 +23,20 @@ fn star(members: usize, config: Config) -> World {
     world
 }
 
+fn limit(world: &mut World, member: usize, cap: u8, keep: u8) {
+    let capacity = Capacity {
+        cap,
+        keep,
+        leaf: false,
+        exploration: Exploration::Full,
+        shape: None,
+    };
+    let overlay = OVERLAY;
+    world.command(member, Command::Cap { overlay, capacity });
+}
+
 /// Lets the members join, and asserts that the root then keeps `children` for a minute.
-fn assert_root_feeds(mut world: World, children: usize) {
+fn assert_root_feeds(world: &mut World, children: usize) {
     let members = world.matrix.len() - 1;
     for member in 1..=members {
         world.join(member);
@@ -32,7 +44,14 @@ fn assert_root_feeds(mut world: World, children: usize) {
     }
     world.run_secs(3);
 
+    assert_root_keeps(world, children);
+}
+
+fn assert_root_keeps(world: &mut World, children: usize) {
+    let members = world.matrix.len() - 1;
+    let parents = world.parents();
     for second in 0..60 {
+        assert_eq!(world.parents(), parents, "after {second} s");
         assert_eq!(world.attached(), members, "after {second} s");
         assert_eq!(world.violators(), members - children, "after {second} s");
         world.run_secs(1);
@@ -41,12 +60,12 @@ fn assert_root_feeds(mut world: World, children: usize) {
 
 #[test]
 fn full_root_gives_an_extra_slot_to_a_violator() {
-    assert_root_feeds(star(5, Config::default()), 5);
+    assert_root_feeds(&mut star(5, Config::default()), 5);
 }
 
 #[test]
 fn extra_slots_are_a_quarter_of_the_cap() {
-    assert_root_feeds(star(7, Config::default()), 5);
+    assert_root_feeds(&mut star(7, Config::default()), 5);
 }
 
 #[test]
@@ -55,23 +74,34 @@ fn root_with_a_strict_cap_has_no_extra_slot() {
         is_cap_strict: true,
         ..Config::default()
     };
-    assert_root_feeds(star(5, strict), 4);
+    assert_root_feeds(&mut star(5, strict), 4);
 }
 
 #[test]
 fn root_stays_within_the_limits_of_its_owner() {
     for (cap, keep) in [(CAP - 1, u8::MAX), (CAP, CAP)] {
         let mut world = star(5, Config::default());
-        let capacity = Capacity {
-            cap,
-            keep,
-            leaf: false,
-            exploration: Exploration::Full,
-            shape: None,
-        };
-        let overlay = OVERLAY;
-        world.command(0, Command::Cap { overlay, capacity });
+        limit(&mut world, 0, cap, keep);
 
-        assert_root_feeds(world, cap.into());
+        assert_root_feeds(&mut world, cap.into());
     }
+}
+
+#[test]
+fn extra_slot_evicts_no_limited_child() {
+    let mut world = star(5, Config::default());
+    assert_root_feeds(&mut world, 5);
+
+    limit(&mut world, 2, 1, 1);
+    assert_root_keeps(&mut world, 5);
+}
+
+#[test]
+fn root_withdraws_the_extra_slot_when_its_uplink_shrinks() {
+    let mut world = star(5, Config::default());
+    assert_root_feeds(&mut world, 5);
+
+    limit(&mut world, 0, CAP, CAP);
+    world.run_secs(10);
+    assert_root_keeps(&mut world, 4);
 }

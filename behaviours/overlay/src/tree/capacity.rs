@@ -169,13 +169,26 @@ impl TreeState {
         (is_certain && !offer.moving && !self.is_shaped()).then_some(id)
     }
 
+    /// The capacity plus the extra slots that violators hold, for which no child is evicted.
+    fn slots_with_violators(&self) -> usize {
+        let cap = self.limits.cap;
+        if !self.gives_extra_slots_to_violators() {
+            return cap.into();
+        }
+
+        let violators = self
+            .live_children()
+            .filter(|(_, child)| child.offer_kind == OfferKind::Violator);
+        (usize::from(cap) + violators.count()).min(Capacity::with_extra_slots(cap).into())
+    }
+
     /// The children beyond the capacity, the most dispensable first.
     fn surplus(&self) -> Vec<NodeId> {
         let limited = self.limited_cap().is_some();
         let in_slots = self
             .live_children()
             .filter(|&(id, _)| limited || !self.is_guest(id));
-        let beyond_cap = in_slots.count().saturating_sub(self.limits.cap.into());
+        let beyond_cap = in_slots.count().saturating_sub(self.slots_with_violators());
         let beyond_keep = self
             .live_children()
             .count()

@@ -8,7 +8,7 @@ use crate::{
     local::Local,
     price::Price,
     sums::BranchSums,
-    wire::{BranchShape, Down, Hop, ParentOffer, Pressure, TreeShape, Up},
+    wire::{BranchShape, Down, Hop, OfferKind, ParentOffer, Pressure, TreeShape, Up},
 };
 
 /// Strength of a member that has slots but makes a poor parent: it may be unreachable, or it runs a
@@ -59,6 +59,8 @@ pub(crate) struct Child {
     pub(crate) slots: ChildSlots,
     /// Whether it only forwards for other members.
     pub(super) is_helper: bool,
+    /// The reason for which it asked for its slot.
+    pub(super) offer_kind: OfferKind,
     /// Whether it must switch to another parent.
     pub(super) evicted: bool,
     /// Number of requests to find another parent that it has received.
@@ -152,6 +154,7 @@ impl Child {
                 shape: applicant.map(|it| it.branch.clone()),
             },
             is_helper: offer.lends,
+            offer_kind: offer.kind,
             evicted: false,
             requests: 0,
             acked: None,
