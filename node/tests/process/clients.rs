@@ -17,7 +17,10 @@ async fn run_against_releases(bench: &Bench, suite: &str) {
             Release::SECOND => "NODE_LACKS=private",
             _ => "",
         };
-        let variables = format!("{lacks} NODE_PROGRAM='{}'", release.node().display());
+        let variables = format!(
+            "{lacks} NODE_IGNORES_DELAY=1 NODE_PROGRAM='{}'",
+            release.node().display()
+        );
         run(bench, &format!("export {variables}\n{suite}")).await;
     }
 }

@@ -231,6 +231,7 @@ class Attachment {
     }
     if (this.#session && this.#outbox.isComplete && ["sink", "peer"].includes(params.as)) {
       // Where senders without a position resume.
+      params.sent_unix_ms = Date.now();
       params.since_ms = Math.round(performance.now() - this.#attachedAt);
     }
     if (["sink", "peer"].includes(params.as)) params.notices = true;

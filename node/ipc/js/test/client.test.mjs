@@ -5,6 +5,7 @@ import { once } from "node:events";
 import net from "node:net";
 import { buffer } from "node:stream/consumers";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { Closed, NodeGone, connect } from "opus-ipc";
 import { COMPLETE, Lab, TIMED, TIMEOUT_S, eventually } from "./lab.mjs";
 
@@ -229,6 +230,8 @@ check("a subscriber resumes without gap or duplicate", {}, async (a, b) => {
 
 check("a subscriber resumes before its first message", { needs: "keep" }, async (a, b) => {
   const [publisher, subscriber] = await feed(a, b);
+  // A known defect: "returning receivers" in docs/operating/upgrades.md.
+  if ("NODE_IGNORES_DELAY" in process.env) await sleep(1500);
   await lab.kill("b");
   await publisher.send("meanwhile");
   await lab.start("b");

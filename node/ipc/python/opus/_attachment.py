@@ -100,6 +100,7 @@ class Attachment:
                 params["resume"] = positions[-1] if params["as"] == "sink" else None
             if self._task and self._outbox.is_complete and params["as"] in ("sink", "peer"):
                 # Where senders without a position resume.
+                params["sent_unix_ms"] = int(time.time() * 1000)
                 params["since_ms"] = round((time.monotonic() - self._attached_at) * 1000)
             params.update(notices=params["as"] in ("sink", "peer") or None)
             if self._task and params["as"] != "sink":

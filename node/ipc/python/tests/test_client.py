@@ -8,6 +8,7 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
@@ -276,10 +277,19 @@ class Restarts(Case):
     def test_subscriber_resumes_before_its_first_message(self):
         self.needs("keep")
         publisher, subscriber = self.feed(self.a, self.b)
-        lab.kill("b")
-        publisher.send(b"meanwhile")
-        lab.start("b")
-        self.assertEqual(data(subscriber, 1), [b"meanwhile"])
+        call = opus._connection.Connection.call
+
+        async def slow_call(connection, method, params):
+            await asyncio.sleep(0.3 if method == "app.attach" else 0)
+            return await call(connection, method, params)
+
+        if "NODE_IGNORES_DELAY" in os.environ:
+            time.sleep(1.5)  # A known defect: "returning receivers" in docs/operating/upgrades.md.
+        with mock.patch.object(opus._connection.Connection, "call", slow_call):
+            lab.kill("b")
+            publisher.send(b"meanwhile")
+            lab.start("b")
+            self.assertEqual(data(subscriber, 1), [b"meanwhile"])
 
     def test_publisher_resends_unacknowledged_messages(self):
         self.needs("keep")

@@ -1,8 +1,11 @@
 //! Attachments that survive reconnects.
 
-use std::sync::{
-    Arc, Mutex, MutexGuard,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{SystemTime, UNIX_EPOCH},
 };
 
 use opus_core::NodeId;
@@ -219,6 +222,7 @@ async fn attach_on(
         // Times count up to the attempt that succeeds, or a receiver would skip its first frames.
         let waited_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         current.since_ms = params.since_ms.map(|ms| ms.saturating_add(waited_ms));
+        current.sent_unix_ms = current.since_ms.and_then(|_| unix_ms());
         if let (Some(current), Some(first)) = (&mut current.after, params.after) {
             current.age_ms = first.age_ms.saturating_add(waited_ms);
         }
@@ -234,4 +238,13 @@ async fn attach_on(
             other => return other,
         }
     }
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the clients of all languages share only this clock with the node"
+)]
+fn unix_ms() -> Option<u64> {
+    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).ok()?;
+    since_1970.as_millis().try_into().ok()
 }

@@ -56,6 +56,10 @@ pub struct AttachParams {
     /// frames of that period from the senders for which it has no position.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since_ms: Option<u64>,
+    /// The system's time at which `since_ms` was right, so that the node can add the delay of the
+    /// request. [`crate::client::Client`] sets it. Released nodes ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sent_unix_ms: Option<u64>,
     /// Feature `members`: the name that other members see, 1 to 64 bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
@@ -131,6 +135,7 @@ impl AttachParams {
             resume: None,
             positions: Vec::new(),
             since_ms: None,
+            sent_unix_ms: None,
             name: None,
             last: None,
             standby: false,

@@ -280,7 +280,9 @@ async fn reattaches_by_full_name_and_resumes_each_sender() {
     params.app = "game.owner".to_owned();
     (params.last, params.since_ms) = (None, Some(3_000));
     params.positions = vec![resume(b'b', 101), resume(b'a', 103)];
-    assert_eq!(group.attaches.lock().unwrap().last(), Some(&params));
+    let mut sent = group.attaches.lock().unwrap().pop().unwrap();
+    assert!(sent.sent_unix_ms.take().is_some());
+    assert_eq!(sent, params);
     assert_eq!(*group.readiness.lock().unwrap(), [false, false]);
 }
 

@@ -20,6 +20,9 @@ use super::{
 };
 use crate::runtime::{self, Core};
 
+/// A request that seems to have taken longer means that the clock has jumped.
+const REQUEST_DELAY_MAX: Duration = Duration::from_secs(30);
+
 pub(super) async fn attach(
     ctx: &Arc<ServiceCtx>,
     attachments: &Arc<Attachments>,
@@ -52,13 +55,13 @@ async fn request(
     in_scope(conn, &params.app)?;
     let app: AppRef = parse_app(&params.app)?;
     check_params(ctx, conn, params)?;
+    let received = Instant::now();
     let (role, mut options) = (role_of(params.role), options_of(params));
     // Components run as the node's user, but act for an application's owner.
     let is_user = conn.peer.role != message::Role::Component;
     let stored = is_user.then(|| ctx.process.permits.of_user(conn.peer.uid));
     let (flow_ends, after) = (ctx.flow_ends.clone(), params.after);
     let data = Arc::clone(ctx.handle.data());
-    let received = Instant::now();
     let requested = ctx.handle.ask(move |core| {
         if !options.since.is_zero() {
             // The event loop of a starting node may take a while.
@@ -145,9 +148,23 @@ fn options_of(params: &AttachParams) -> AttachOptions {
             .map(|it| Permit::input_bytes(it))
             .collect(),
         private: params.private,
-        since: Duration::from_millis(params.since_ms.unwrap_or(0)),
+        since: time_since_first_attach(params, opus_config::wall_clock::since_1970()),
         whole: params.whole,
     }
+}
+
+/// Adds the delay of the request to `since_ms`. Without it, a receiver would miss the frames that
+/// were sent within that delay after it first attached.
+fn time_since_first_attach(params: &AttachParams, since_1970: Duration) -> Duration {
+    let Some(stated) = params.since_ms.map(Duration::from_millis) else {
+        return Duration::ZERO;
+    };
+
+    let delay = params
+        .sent_unix_ms
+        .and_then(|sent_ms| since_1970.checked_sub(Duration::from_millis(sent_ms)))
+        .filter(|&delay| delay <= REQUEST_DELAY_MAX);
+    stated.saturating_add(delay.unwrap_or_default())
 }
 
 /// Gives a confirmed attachment its lease and its ports, and registers it.
@@ -259,5 +276,29 @@ const fn role_of(role: As) -> Role {
         As::Source => Role::Source,
         As::Sink => Role::Sink,
         As::Peer | As::Replica => Role::Peer,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn absence_includes_only_a_plausible_delay_of_the_request() {
+        let now = Duration::from_secs(100);
+        for (since_ms, sent_unix_ms, expected_ms) in [
+            (Some(500), Some(99_700), 800),
+            (Some(500), None, 500),
+            (Some(500), Some(u64::MAX), 500),
+            (Some(500), Some(0), 500),
+            (None, Some(99_700), 0),
+        ] {
+            let mut params = AttachParams::new("feed.owner", As::Sink);
+            params.since_ms = since_ms;
+            params.sent_unix_ms = sent_unix_ms;
+
+            let absence = time_since_first_attach(&params, now);
+            assert_eq!(absence.as_millis(), expected_ms, "{params:?}");
+        }
     }
 }
