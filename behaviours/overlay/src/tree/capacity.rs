@@ -139,7 +139,7 @@ impl TreeState {
         let offered = offer.cap.unwrap_or(self.limits.cap_max);
         let is_weaker = |child: &Child| {
             !child.evicted
-                && !child.is_helper
+                && !child.grounds.is_helper
                 && child.slots.cap.is_some_and(|cap| displaces(offered, cap))
         };
         offer.kind == OfferKind::Orphan
@@ -178,7 +178,7 @@ impl TreeState {
 
         let violators = self
             .live_children()
-            .filter(|(_, child)| child.offer_kind == OfferKind::Violator);
+            .filter(|(_, child)| child.grounds.was_violator);
         (usize::from(cap) + violators.count()).min(Capacity::with_extra_slots(cap).into())
     }
 
@@ -210,7 +210,7 @@ impl TreeState {
             let cap = child.slots.cap.unwrap_or(u8::MAX);
             (
                 !is_movable(id, child),
-                child.is_helper && cap > 0,
+                child.grounds.is_helper && cap > 0,
                 child.contact.hint.router(),
                 self.is_guest(id),
                 cap,

@@ -57,10 +57,7 @@ pub(crate) struct Child {
     /// See [`Up::next_best_us`].
     pub(crate) next_best_us: Option<u32>,
     pub(crate) slots: ChildSlots,
-    /// Whether it only forwards for other members.
-    pub(super) is_helper: bool,
-    /// The reason for which it asked for its slot.
-    pub(super) offer_kind: OfferKind,
+    pub(super) grounds: SlotGrounds,
     /// Whether it must switch to another parent.
     pub(super) evicted: bool,
     /// Number of requests to find another parent that it has received.
@@ -72,6 +69,15 @@ pub(crate) struct Child {
     /// Set while its claim is in transit. It occupies a slot until this time, but is not a child
     /// yet.
     pub(super) reserved: Option<Time>,
+}
+
+/// The grounds on which a child may hold an extra slot.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SlotGrounds {
+    /// Whether it only forwards for other members.
+    pub(super) is_helper: bool,
+    /// Whether it was over its bound when it asked for the slot.
+    pub(super) was_violator: bool,
 }
 
 /// A child's ability to take children of its own.
@@ -153,8 +159,10 @@ impl Child {
                 free_in_branch: !offer.full,
                 shape: applicant.map(|it| it.branch.clone()),
             },
-            is_helper: offer.lends,
-            offer_kind: offer.kind,
+            grounds: SlotGrounds {
+                is_helper: offer.lends,
+                was_violator: offer.kind == OfferKind::Violator,
+            },
             evicted: false,
             requests: 0,
             acked: None,
