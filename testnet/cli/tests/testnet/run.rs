@@ -227,8 +227,9 @@ fn stored_sample_passes_other_seeds_and_detects_lost_messages() {
     fs::write(folder.join("samples/small.ci.toml"), sample).unwrap();
 
     // The sample has the seeds 1 to 40.
-    let args = "--ci --seeds 41..=48 --json r.json";
-    exits_with(0, folder, scenario, args);
+    let args = "--ci --seeds 41..=48 --json -";
+    let notice = exits_with(0, folder, scenario, args);
+    assert!(notice.contains("against the stored sample"), "{notice}");
 
     let lossy = scenario.replace("loss = 0.01", "loss = 0.2");
     let notice = exits_with(1, folder, &lossy, args);
