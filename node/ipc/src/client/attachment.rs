@@ -219,10 +219,11 @@ async fn attach_on(
     let (pause_min, mut left) = (client.inner.config.pause, patience);
     let mut current = params.clone();
     loop {
+        // This clock comes first, so that a pause between the two readings loses no time.
+        current.sent_unix_ms = params.since_ms.and_then(|_| unix_ms());
         // Times count up to the attempt that succeeds, or a receiver would skip its first frames.
         let waited_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         current.since_ms = params.since_ms.map(|ms| ms.saturating_add(waited_ms));
-        current.sent_unix_ms = current.since_ms.and_then(|_| unix_ms());
         if let (Some(current), Some(first)) = (&mut current.after, params.after) {
             current.age_ms = first.age_ms.saturating_add(waited_ms);
         }
