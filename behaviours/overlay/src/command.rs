@@ -230,6 +230,14 @@ pub enum Exploration {
 }
 
 impl Capacity {
+    /// Maximum number of children of a member with `cap` slots, including a quarter of extra slots.
+    ///
+    /// Helpers need them. Otherwise members that cannot be dialled could fill all slots, and no
+    /// further member could attach.
+    pub const fn with_extra_slots(cap: u8) -> u8 {
+        cap.saturating_add(cap.div_ceil(4))
+    }
+
     /// The capacity of a member without limits that joined with `cap`.
     pub const fn unlimited(cap: u8) -> Self {
         Self {

@@ -68,10 +68,16 @@ pub(crate) const MESSAGES_PER_TICK_MAX: u32 = 500;
 pub struct Config {
     /// Maximum number of memberships. Overflow: `Join` is refused.
     pub overlays_max: usize,
+    /// Whether a root keeps its extra slots for helpers alone, even if members then stay over their
+    /// bound. Experiments set this to study a given number of children.
+    pub is_cap_strict: bool,
 }
 
 impl Default for Config {
     fn default() -> Self {
-        Self { overlays_max: 64 }
+        Self {
+            overlays_max: 64,
+            is_cap_strict: false,
+        }
     }
 }

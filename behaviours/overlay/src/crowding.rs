@@ -7,17 +7,8 @@
 //!
 //! The shortage thus moves outwards, to members that have more possible parents. Each exchange
 //! brings a parent's children closer, so even a tree with too few slots converges.
-//!
-//! # Appeals
-//!
-//! Distance only suggests that a member has other parents: the farthest may have none. A violator
-//! that backs off is *stuck*, and its offers state its *excess*, the fraction by which it
-//! exceeds its bound. If no child is farther away, the parent *appeals* to its leaves in turn. A
-//! leaf gives way if another parent costs it at most half of that excess. The violator then keeps
-//! the slot against all members with a smaller excess, so the two do not swap again. The leaf
-//! forces out no other child either, because that one could in turn force out the violator.
 
-use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+use std::{cmp::Reverse, time::Duration};
 
 use opus_core::{NodeId, Time};
 
@@ -34,28 +25,13 @@ const VIOLATOR_TIMEOUT: Duration = Duration::from_secs(13);
 /// Failed requests to yield before a child is forced out.
 const YIELDS_MAX: u8 = 3;
 
-/// A leaf concedes half of the violator's excess, so that noise cannot reverse the exchange.
-const CONCESSION_DIVISOR: u16 = 2;
-
-/// Limit on a stored excess, which is not verified. It is twice the largest concession.
-const RELIEF_MILLI_MAX: u16 = 200;
-
 /// The demand for this member's slots.
 #[derive(Debug)]
 pub(crate) struct Crowding {
-    /// The recently refused violator that gets the next free slot.
+    /// The closest violator that was recently refused for lack of a slot.
     refused: Option<RefusedViolator>,
     /// When a child was last asked to find another parent.
     last_request: Time,
-    /// The children that got their slot by appeal. At most one entry per slot.
-    reliefs: BTreeMap<NodeId, Relief>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Relief {
-    former_excess_milli: u16,
-    /// The leaf that gave way.
-    leaf: NodeId,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -69,19 +45,14 @@ struct RefusedViolator {
     is_repeat: bool,
     /// Start of the shortage.
     since: Time,
-    /// Its excess if it is stuck, and otherwise 0.
-    excess_milli: u16,
-    /// Whether it gave way to one of the present children.
-    has_conceded: bool,
-    /// The last appeal on its behalf.
-    appeal: Option<Appeal>,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Appeal {
-    leaf: NodeId,
-    /// Index of that leaf, in descending order of distance.
-    turn: usize,
+impl RefusedViolator {
+    /// Whether it has probably found another parent. A violator backs off so slowly that it tries
+    /// again within half of the time that it has already waited.
+    fn is_overdue(&self, now: Time) -> bool {
+        now.since(self.at) > config::HEARTBEAT.max(self.at.since(self.since) / 2)
+    }
 }
 
 /// A child, as a candidate for giving up its slot.
@@ -96,8 +67,6 @@ struct Occupant {
     /// Size of its branch.
     members: u32,
     requests: u16,
-    /// Its former excess if it got the slot by appeal, and otherwise 0.
-    relieved_milli: u16,
 }
 
 impl Crowding {
@@ -105,11 +74,10 @@ impl Crowding {
         Self {
             refused: None,
             last_request: Time::ZERO,
-            reliefs: BTreeMap::new(),
         }
     }
 
-    /// Asks a child to make room for the refused violator `from`, unless another has precedence.
+    /// Asks a child to make room for the refused violator `from`, unless a closer one is waiting.
     pub(crate) fn on_violator_refused(
         &mut self,
         cx: &mut Ctx<'_>,
@@ -124,62 +92,25 @@ impl Crowding {
             .get(from)
             .map_or(reported_us, |us| us.max(reported_us));
         let waiting = self.waiting(now);
-        let previous = waiting.filter(|waiting| waiting.id == from);
-        let violator = RefusedViolator {
+        let rival = waiting.filter(|other| other.id != from && !other.is_overdue(now));
+        if rival.is_some_and(|rival| rival.rtt_us <= rtt_us) {
+            return;
+        }
+        self.refused = Some(RefusedViolator {
             id: from,
             at: now,
             rtt_us,
-            yields: waiting.map_or(0, |waiting| waiting.yields),
-            is_repeat: previous.is_some(),
+            yields: waiting.map_or(0, |it| it.yields),
+            is_repeat: waiting.is_some_and(|it| it.id == from),
             since: waiting.map_or(now, |waiting| waiting.since),
-            excess_milli: offer.excess_milli.unwrap_or(0),
-            has_conceded: self
-                .reliefs
-                .iter()
-                .any(|(&child, relief)| relief.leaf == from && cx.tree.child(child).is_some()),
-            appeal: previous.and_then(|previous| previous.appeal),
-        };
-
-        let occupants = self.occupants(cx.tree);
-        if waiting.is_some_and(|waiting| !violator.supersedes(&waiting, &occupants)) {
-            return;
-        }
-        self.refused = Some(violator);
-
-        if self.last_request + config::HEARTBEAT_EARLY > now {
-            return;
-        }
-        // A leaf gives way only if that brings the violator's branch within the bound.
-        if violator.needs_appeal(&occupants)
-            && offer.slack_us >= 0
-            && cx.tree.is_crowded()
-            && let Some(appeal) = next_appeal(&occupants, violator.appeal)
-        {
-            self.refused = Some(RefusedViolator {
-                appeal: Some(appeal),
-                ..violator
-            });
-            self.last_request = now;
-            let concession_milli = violator.excess_milli / CONCESSION_DIVISOR;
-            cx.tree.send_appeal(cx.local, appeal.leaf, concession_milli);
-        } else {
+        });
+        if self.last_request + config::HEARTBEAT_EARLY <= now {
             self.request_slot(cx, self.refused);
         }
     }
 
-    pub(crate) fn on_child_accepted(&mut self, tree: &TreeState, id: NodeId) {
-        self.reliefs
-            .retain(|&child, _| child != id && tree.child(child).is_some());
-
-        if let Some(violator) = self.refused.take_if(|refused| refused.id == id)
-            && let Some(appeal) = violator.appeal
-        {
-            let relief = Relief {
-                former_excess_milli: violator.excess_milli.min(RELIEF_MILLI_MAX),
-                leaf: appeal.leaf,
-            };
-            self.reliefs.insert(id, relief);
-        }
+    pub(crate) fn on_child_accepted(&mut self, id: NodeId) {
+        self.refused.take_if(|refused| refused.id == id);
     }
 
     /// Asks a child to find another parent if reserved slots are in use.
@@ -201,7 +132,18 @@ impl Crowding {
         if !cx.tree.is_crowded() {
             return;
         }
-        let occupants = self.occupants(cx.tree);
+        let occupants: Vec<Occupant> = cx
+            .tree
+            .live_children()
+            .map(|(id, child)| Occupant {
+                id,
+                rtt_us: child.rtt_us,
+                own_slack_us: own_slack_us(cx.tree, child),
+                slack_us: child.slack_us,
+                members: child.sums.covered,
+                requests: child.requests,
+            })
+            .collect();
         let Some((id, pressure)) = choose_child(&occupants, violator) else {
             return;
         };
@@ -212,85 +154,6 @@ impl Crowding {
         self.last_request = cx.local.now;
         cx.tree.send_pressure(cx.local, id, pressure);
     }
-
-    fn occupants(&self, tree: &TreeState) -> Vec<Occupant> {
-        tree.live_children()
-            .map(|(id, child)| Occupant {
-                id,
-                rtt_us: child.rtt_us,
-                own_slack_us: own_slack_us(tree, child),
-                slack_us: child.slack_us,
-                members: child.sums.covered,
-                requests: child.requests,
-                relieved_milli: self
-                    .reliefs
-                    .get(&id)
-                    .map_or(0, |relief| relief.former_excess_milli),
-            })
-            .collect()
-    }
-}
-
-impl RefusedViolator {
-    /// Whether this violator, which has just been refused, takes the place of `waiting`.
-    fn supersedes(&self, waiting: &Self, occupants: &[Occupant]) -> bool {
-        if self.id == waiting.id || (self.excess_milli > 0 && waiting.is_overdue(self.at)) {
-            return true;
-        }
-
-        // The leaf that has given way is now a closer violator, and would take its slot back.
-        if let Some(appeal) = waiting.appeal
-            && occupants.iter().all(|child| child.id != appeal.leaf)
-        {
-            return false;
-        }
-
-        if self.has_conceded != waiting.has_conceded {
-            return waiting.has_conceded;
-        }
-
-        let distance_decides = occupants
-            .iter()
-            .any(|child| self.outranks(child) || waiting.outranks(child));
-        if distance_decides || self.excess_milli == waiting.excess_milli {
-            self.rtt_us < waiting.rtt_us
-        } else {
-            self.excess_milli > waiting.excess_milli
-        }
-    }
-
-    /// Whether it has probably found another parent. A violator backs off so slowly that it tries
-    /// again within half of the time that it has already waited.
-    fn is_overdue(&self, now: Time) -> bool {
-        now.since(self.at) > config::HEARTBEAT.max(self.at.since(self.since) / 2)
-    }
-
-    fn needs_appeal(&self, occupants: &[Occupant]) -> bool {
-        self.excess_milli > 0 && !occupants.iter().any(|child| self.outranks(child))
-    }
-
-    /// Whether `child` must yield its slot to this violator.
-    const fn outranks(&self, child: &Occupant) -> bool {
-        child.rtt_us > self.rtt_us && child.relieved_milli <= self.excess_milli
-    }
-}
-
-/// Chooses the next leaf to ask. The farthest is first, because a detour adds the smallest
-/// fraction to its delay.
-fn next_appeal(occupants: &[Occupant], last: Option<Appeal>) -> Option<Appeal> {
-    let mut leaves: Vec<&Occupant> = occupants
-        .iter()
-        .filter(|child| child.members <= 1)
-        .collect();
-    leaves.sort_by_key(|leaf| Reverse(leaf.rtt_us));
-
-    let turn = last
-        .map_or(0, |last| last.turn + 1)
-        .checked_rem(leaves.len())?;
-    Some(Appeal {
-        leaf: leaves[turn].id,
-        turn,
-    })
 }
 
 /// Extra delay that `child` tolerates, ignoring its descendants.
@@ -315,10 +178,8 @@ fn choose_child(
         )
     };
     if let Some(violator) = violator {
-        let farther = occupants.iter().filter(|child| violator.outranks(child));
-        let is_patient =
-            violator.yields < YIELDS_MAX || !violator.is_repeat || violator.has_conceded;
-        let (chosen, pressure) = if is_patient {
+        let farther = occupants.iter().filter(|it| it.rtt_us > violator.rtt_us);
+        let (chosen, pressure) = if violator.yields < YIELDS_MAX || !violator.is_repeat {
             let tolerant = farther.max_by_key(|it| score(it, it.own_slack_us));
             (tolerant, Pressure::Yield)
         } else {
@@ -347,7 +208,6 @@ mod tests {
             slack_us,
             members: index,
             requests: 0,
-            relieved_milli: 0,
         }
     }
 
@@ -359,10 +219,21 @@ mod tests {
             yields,
             is_repeat: true,
             since: Time::ZERO,
-            excess_milli: 0,
-            has_conceded: false,
-            appeal: None,
         }
+    }
+
+    #[test]
+    fn violator_is_overdue_after_half_of_its_wait() {
+        let fresh = refused(30, 0);
+        assert!(!fresh.is_overdue(Time::from_secs(2)));
+        assert!(fresh.is_overdue(Time::from_secs(3)));
+
+        let patient = RefusedViolator {
+            at: Time::from_secs(20),
+            ..fresh
+        };
+        assert!(!patient.is_overdue(Time::from_secs(30)));
+        assert!(patient.is_overdue(Time::from_secs(31)));
     }
 
     fn moves(occupants: &[Occupant], refused: Option<RefusedViolator>) -> (NodeId, Pressure) {
@@ -399,24 +270,6 @@ mod tests {
             ..refused(30, YIELDS_MAX)
         };
         assert_eq!(moves(&occupants, Some(once)).1, Pressure::Yield);
-    }
-
-    #[test]
-    fn only_stuck_violator_supersedes_a_closer_overdue_one() {
-        let occupants = [occupant(1, 90, 5)];
-        let supersedes = |second, excess_milli| {
-            let farther = RefusedViolator {
-                id: NodeId::from_index(98),
-                at: Time::from_secs(second),
-                excess_milli,
-                ..refused(40, 0)
-            };
-            farther.supersedes(&refused(30, 0), &occupants)
-        };
-
-        assert!(supersedes(3, 50));
-        assert!(!supersedes(1, 50));
-        assert!(!supersedes(3, 0));
     }
 
     #[test]

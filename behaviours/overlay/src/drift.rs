@@ -49,10 +49,6 @@ impl Drift {
             return shortcut(cx, discovery);
         }
         let pressure = parent.pressure(local);
-        let conceded_milli = tree
-            .alpha_milli()
-            .saturating_mul(parent.concession_milli(local).into())
-            / 1_000;
         let current = Attachment {
             direct_us: tree.direct_us()?,
             delay_us: tree.delay_us(),
@@ -64,7 +60,7 @@ impl Drift {
                 Pressure::None | Pressure::Move => tree.slack_us(local),
                 Pressure::Yield | Pressure::Leave => i64::MAX,
             },
-            alpha_milli: tree.alpha_milli().saturating_add(conceded_milli),
+            alpha_milli: tree.alpha_milli(),
             gain_milli: config::GAIN_MILLI,
             jitter_us: tree.vantage().jitter_us,
             weighs_delay: self.costlier_switches_left > 0,

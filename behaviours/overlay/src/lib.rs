@@ -38,8 +38,8 @@
 //! - **Failover** (`failover.rs`). A member whose parent is reported as silent switches to a backup
 //!   parent, which it knows in advance.
 //! - **Slots** (`tree/slots.rs`, `crowding.rs`). An eighth of a member's child slots is reserved
-//!   for orphans and violators. When slots run out, closer children take precedence. A leaf also
-//!   gives way to a farther violator, if its own detour is much smaller.
+//!   for orphans and violators. When slots run out, closer children take precedence. A root
+//!   first gives violators up to a quarter more slots.
 //! - **Capacity** (`tree/capacity.rs`). The node can lower a member's number of children at any
 //!   time, down to 0. Surplus children find a new parent before they leave.
 //! - **Shaped trees** (`shaping.rs`, `tree/shape.rs`, `tree/admission.rs`). With a [`Shape`],

@@ -65,8 +65,6 @@ pub(crate) struct SwitchRequest {
     pub(crate) rtt_us: Option<u32>,
     /// In an edge reversal: the ancestors that follow this member, nearest first.
     pub(crate) followers: Vec<NodeId>,
-    /// The member's excess, if it is a stuck violator.
-    pub(crate) excess_milli: Option<u16>,
 }
 
 /// A switch whose offer has been sent.
@@ -113,7 +111,6 @@ impl SwitchRequest {
             target_delay_us,
             rtt_us: None,
             followers: Vec::new(),
-            excess_milli: None,
         }
     }
 }
@@ -226,7 +223,6 @@ impl Switches {
             urgent,
             failed: search.and_then(ParentSearch::avoided),
             starved: is_starved.then(|| tree.branch_size()),
-            excess_milli: request.excess_milli,
             applicant: tree.applicant(local.now, target, urgent || is_starved),
         };
         cx.set_timer(Timer::Switch, deadline);

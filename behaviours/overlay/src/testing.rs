@@ -254,7 +254,6 @@ fn offer(draw: &mut Draw<'_>) -> ParentOffer {
         cap: draw.maybe(Draw::any),
         full: draw.flag(),
         moving: draw.flag(),
-        excess_milli: draw.maybe(Draw::any),
         urgent: draw.flag(),
         failed: draw.flag().then(|| draw.node()),
         applicant: draw.maybe(applicant),
@@ -357,7 +356,6 @@ pub(crate) fn down(draw: &mut Draw<'_>) -> Down {
         }),
         evicts: draw.flag(),
         shape: draw.maybe(tree_shape),
-        concession_milli: draw.maybe(Draw::any),
     };
     // A node sends either the path or the landmarks.
     if draw.is_longest() {

@@ -403,5 +403,9 @@ fn machine(seed: Seed, index: usize, life: u64) -> Overlay {
         .derive("machine", index as u64)
         .derive("life", life)
         .rng();
-    Overlay::new(id(index), Config::default(), rng)
+    let config = Config {
+        is_cap_strict: true,
+        ..Config::default()
+    };
+    Overlay::new(id(index), config, rng)
 }

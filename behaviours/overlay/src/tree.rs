@@ -89,6 +89,8 @@ struct ChildLimits {
     cap: u8,
     /// Maximum number of children without the owner's restrictions.
     cap_max: u8,
+    /// Whether violators may use the extra slots of helpers.
+    shares_extra_slots: bool,
     keep: u8,
     leaf: bool,
     exploration: Exploration,
@@ -126,6 +128,7 @@ impl TreeState {
             limits: ChildLimits {
                 cap,
                 cap_max: cap,
+                shares_extra_slots: is_root && !local.config.is_cap_strict,
                 keep: u8::MAX,
                 leaf: false,
                 exploration: Exploration::Full,
@@ -430,14 +433,6 @@ impl TreeState {
             self.direct_us?,
             self.vantage.jitter_us,
         ))
-    }
-
-    /// The delay beyond the bound, in thousandths of the bound. `None` below the bound.
-    pub(crate) fn excess_milli(&self) -> Option<u16> {
-        let bound_us = self.bound_us()?;
-        let excess_us = u64::from(self.delay_us.checked_sub(bound_us)?);
-        let excess_milli = (excess_us * 1_000).checked_div(bound_us.into())?;
-        Some(u16::try_from(excess_milli).unwrap_or(u16::MAX))
     }
 
     /// Whether this member is over its delay bound. A child of the root never is, regardless of

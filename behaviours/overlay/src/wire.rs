@@ -207,9 +207,6 @@ pub struct ParentOffer {
     /// Present if that parent starves the sender: the size of the sender's branch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub starved: Option<u32>,
-    /// Present if the sender is a stuck violator: its excess, in thousandths of its bound.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub excess_milli: Option<u16>,
 }
 
 /// A request that an ancestor of the new parent approve a parent switch.
@@ -371,10 +368,6 @@ pub struct Down {
     /// Present in a shaped tree.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shape: Option<TreeShape>,
-    /// With [`Pressure::Yield`]: the excess that the child should accept at another parent, in
-    /// thousandths of its bound.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub concession_milli: Option<u16>,
 }
 
 /// The rate of an overlay's frames, from which members compute how many children they can feed.

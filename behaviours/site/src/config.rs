@@ -61,7 +61,7 @@ pub struct Config {
     /// to fill the network-wide table of 63. Overflow: refused.
     pub keys_max: usize,
     /// Maximum number of children per overlay, 1 to 64. At 12, a tree costs at most 3 % more than
-    /// an uncapped one.
+    /// an uncapped one. Helpers, and members over their bound at a root, get a quarter more.
     pub cap: u8,
     /// Price per second of one millisecond of overlay links, in the unit of the specs' utility. At
     /// 0, knobs that a spec does not set keep their defaults.

@@ -230,6 +230,7 @@ impl<'a> Experiment<'a> {
         let mut config = OverlayConfig::default();
         config.probe.datagram.enabled = self.scenario.datagrams;
         config.site.cap = self.scenario.app.cap;
+        config.overlay.is_cap_strict = true;
         config.site.cost_price = self.scenario.app.cost_price;
         config.site.secret = seed.derive("secret", 0).bytes();
         OverlayNode::new(config, Contact::bare(id_of(node)), &seed, boots)

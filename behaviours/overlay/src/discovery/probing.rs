@@ -57,19 +57,6 @@ impl Discovery {
         }
     }
 
-    /// Spends tokens on possible parents at once, because an appeal expires before the next tick.
-    pub(crate) fn probe_for_appeal(&mut self, cx: &mut Ctx<'_>) {
-        if cx.tree.is_frugal() {
-            return;
-        }
-
-        let allowance = config::PROBES_PER_TICK.min(self.budget.tokens() as usize);
-        for id in best_unmeasured(&self.ranked(cx), allowance) {
-            self.budget.spend(1);
-            cx.measure(&self.contact(id));
-        }
-    }
-
     /// Tops up the budget, because a spanner needs different edges under a new knob.
     pub(crate) fn on_spanner_knob_changed(&mut self) {
         self.budget.add(TOKENS_PER_KNOB);

@@ -117,10 +117,6 @@ impl Member {
         }
         self.tree.set_members(down.members);
         self.on_eviction(local, down.evicts);
-        if down.concession_milli.is_some() {
-            self.discovery
-                .probe_for_appeal(&mut Ctx::new(local, &mut self.tree));
-        }
         if down.pressure > Pressure::None {
             self.improve(local);
         }

@@ -289,7 +289,7 @@ impl Member {
 
     fn accept_child(&mut self, local: &mut Local, child: NodeId, serial: u32) {
         if switch::accept_offer(&mut Ctx::new(local, &mut self.tree), child, serial) {
-            self.crowding.on_child_accepted(&self.tree, child);
+            self.crowding.on_child_accepted(child);
             self.send_up_if_tighter(local);
         }
     }

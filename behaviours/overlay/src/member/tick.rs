@@ -158,11 +158,7 @@ impl Member {
             Some(Choice::Ask(id)) => self.discovery.query_candidate(cx, id),
             Some(Choice::Offer(id, kind)) => {
                 let delay_us = self.discovery.reported_delay_us(id);
-                let mut request = SwitchRequest::new(id, kind, delay_us);
-                if self.schedule.is_backing_off() {
-                    request.excess_milli = self.tree.excess_milli();
-                }
-                self.offer(local, request);
+                self.offer(local, SwitchRequest::new(id, kind, delay_us));
             }
             Some(Choice::Stuck) | None => {}
         }

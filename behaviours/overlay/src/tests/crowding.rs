@@ -5,63 +5,103 @@ use std::rc::Rc;
 use opus_core::{Seed, testing::test_seed};
 use opus_model::Matrix;
 
-use super::World;
+use super::{OVERLAY, World, id};
+use crate::{Capacity, Command, Config, Exploration, Overlay};
 
-const MIDDLE: usize = 3;
-const NEAR: usize = 4;
-const REMOTE: usize = 5;
+const CAP: u8 = 4;
 
-/// A root with four slots and five members, which join in the order of their distance.
-///
-/// Below member 1, `REMOTE` has 144 ms at a bound of 120 ms. `leaf` has `detour_ms` there; the
-/// bound is 75 ms for `MIDDLE` and 90 ms for `NEAR`. All other paths between members are as long as
-/// those through the root.
-fn crowded_root(leaf: usize, detour_ms: f64) -> World {
-    let direct_ms = [0.0, 40.0, 45.0, 50.0, 60.0, 80.0];
-    let matrix = Matrix::from_fn(direct_ms.len(), |u, v| match (u.min(v), u.max(v)) {
-        (1, member) if member == leaf => detour_ms - direct_ms[1],
-        (1, REMOTE) => 144.0 - direct_ms[1],
-        _ => direct_ms[u] + direct_ms[v],
-    });
+/// A root whose members are within their bound only as its children. None has joined yet.
+fn star(members: usize, config: Config) -> World {
+    let matrix = Matrix::from_fn(members + 1, |u, v| if u.min(v) == 0 { 40.0 } else { 80.0 });
+    let seed = Seed::new(test_seed(1));
+    let mut world = World::on(seed, Rc::new(matrix.unwrap()));
+    world.cap = CAP;
 
-    let mut world = World::on(Seed::new(test_seed(1)), Rc::new(matrix.unwrap()));
-    world.cap = 4;
-    for index in 0..direct_ms.len() {
-        world.join(index);
-        world.run_secs(1);
-    }
+    let root = Overlay::new(id(0), config, seed.derive("root", 0).rng());
+    world.net.insert(id(0), root);
+    world.join(0);
     world
 }
 
-fn assert_stays_below_member_one(world: &mut World, member: usize) {
-    for second in 0..90 {
-        assert_eq!(world.parents()[&member], Some(1), "after {second} s");
-        assert_eq!(world.violators(), 1, "after {second} s");
+fn limit(world: &mut World, member: usize, cap: u8, keep: u8) {
+    let capacity = Capacity {
+        cap,
+        keep,
+        leaf: false,
+        exploration: Exploration::Full,
+        shape: None,
+    };
+    let overlay = OVERLAY;
+    world.command(member, Command::Cap { overlay, capacity });
+}
+
+/// Lets the members join, and asserts that the root then keeps `children` for a minute.
+fn assert_root_feeds(world: &mut World, children: usize) {
+    let members = world.matrix.len() - 1;
+    for member in 1..=members {
+        world.join(member);
+        world.run_secs(1);
+    }
+    world.run_secs(3);
+
+    assert_root_keeps(world, children);
+}
+
+fn assert_root_keeps(world: &mut World, children: usize) {
+    let members = world.matrix.len() - 1;
+    let parents = world.parents();
+    for second in 0..60 {
+        assert_eq!(world.parents(), parents, "after {second} s");
+        assert_eq!(world.attached(), members, "after {second} s");
+        assert_eq!(world.violators(), members - children, "after {second} s");
         world.run_secs(1);
     }
 }
 
 #[test]
-fn leaf_with_short_detour_gives_way_to_farthest_violator() {
-    let mut world = crowded_root(NEAR, 92.0);
-    world.run_secs(10);
-
-    assert_eq!(world.parents()[&REMOTE], Some(0));
-    assert_stays_below_member_one(&mut world, NEAR);
+fn full_root_gives_an_extra_slot_to_a_violator() {
+    assert_root_feeds(&mut star(5, Config::default()), 5);
 }
 
 #[test]
-fn leaf_with_long_detour_keeps_its_slot() {
-    let mut world = crowded_root(NEAR, 104.0);
-    world.run_secs(10);
-
-    assert_stays_below_member_one(&mut world, REMOTE);
+fn extra_slots_are_a_quarter_of_the_cap() {
+    assert_root_feeds(&mut star(7, Config::default()), 5);
 }
 
 #[test]
-fn leaf_that_gave_way_forces_out_no_farther_child() {
-    let mut world = crowded_root(MIDDLE, 79.0);
-    world.run_secs(20);
+fn root_with_a_strict_cap_has_no_extra_slot() {
+    let strict = Config {
+        is_cap_strict: true,
+        ..Config::default()
+    };
+    assert_root_feeds(&mut star(5, strict), 4);
+}
 
-    assert_stays_below_member_one(&mut world, MIDDLE);
+#[test]
+fn root_stays_within_the_limits_of_its_owner() {
+    for (cap, keep) in [(CAP - 1, u8::MAX), (CAP, CAP)] {
+        let mut world = star(5, Config::default());
+        limit(&mut world, 0, cap, keep);
+
+        assert_root_feeds(&mut world, cap.into());
+    }
+}
+
+#[test]
+fn extra_slot_evicts_no_limited_child() {
+    let mut world = star(5, Config::default());
+    assert_root_feeds(&mut world, 5);
+
+    limit(&mut world, 2, 1, 1);
+    assert_root_keeps(&mut world, 5);
+}
+
+#[test]
+fn root_withdraws_the_extra_slot_when_its_uplink_shrinks() {
+    let mut world = star(5, Config::default());
+    assert_root_feeds(&mut world, 5);
+
+    limit(&mut world, 0, CAP, CAP);
+    world.run_secs(10);
+    assert_root_keeps(&mut world, 4);
 }

@@ -116,7 +116,6 @@ pub(super) fn down(delay_us: u32, path: &[usize]) -> Down {
         edge_us: None,
         rate: None,
         evicts: false,
-        concession_milli: None,
         shape: None,
     }
 }
@@ -140,7 +139,6 @@ pub(super) fn parent_offer(kind: OfferKind, leaf: bool) -> ParentOffer {
         cap: None,
         full: false,
         moving: false,
-        excess_milli: None,
         urgent: false,
         failed: None,
         applicant: None,

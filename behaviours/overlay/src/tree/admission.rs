@@ -90,7 +90,7 @@ pub(super) fn decide(tree: &TreeState, offer: &ParentOffer) -> Option<Admission>
         // Members without capacity have taken the last slots.
         let children = tree
             .live_children()
-            .filter(|(_, it)| !it.evicted && !it.is_helper);
+            .filter(|(_, it)| !it.evicted && !it.grounds.is_helper);
         children
             .min_by_key(|(_, it)| it.slots.cap.unwrap_or(u8::MAX))
             .map(displace)
@@ -137,7 +137,10 @@ pub(super) fn evictions(tree: &TreeState) -> Vec<NodeId> {
         shape.is_some_and(|it| it.vacancy.is_some())
     };
     if !tree.has_vacancy_above() && !staying.iter().any(has_room) {
-        let helpers = tree.live_children().filter(|(_, it)| it.is_helper).count();
+        let helpers = tree
+            .live_children()
+            .filter(|(_, it)| it.grounds.is_helper)
+            .count();
         let beyond_cap = (count - helpers).saturating_sub(tree.limits.cap.into());
         evicted.truncate(beyond_cap.max(tree.displaced().is_some().into()));
     }
@@ -150,7 +153,7 @@ pub(super) fn dispensable(tree: &TreeState, first: Option<NodeId>) -> Vec<NodeId
     children.sort_by_key(|&(id, it)| {
         (
             Some(id) != first,
-            it.is_helper,
+            it.grounds.is_helper,
             !it.evicted,
             it.sums.covered,
             it.strength(),
@@ -198,7 +201,7 @@ fn replaceable(tree: &TreeState) -> impl Iterator<Item = (NodeId, &Child)> {
     let is_settled = tree.children.len() <= tree.limits.cap.into()
         && tree.children.values().all(|it| it.is_live() && !it.evicted);
     tree.live_children()
-        .filter(move |(_, it)| is_settled && !it.is_helper)
+        .filter(move |(_, it)| is_settled && !it.grounds.is_helper)
 }
 
 const fn displace((child, _): (NodeId, &Child)) -> Admission {

@@ -139,7 +139,7 @@ impl TreeState {
         let offered = offer.cap.unwrap_or(self.limits.cap_max);
         let is_weaker = |child: &Child| {
             !child.evicted
-                && !child.is_helper
+                && !child.grounds.is_helper
                 && child.slots.cap.is_some_and(|cap| displaces(offered, cap))
         };
         offer.kind == OfferKind::Orphan
@@ -169,13 +169,26 @@ impl TreeState {
         (is_certain && !offer.moving && !self.is_shaped()).then_some(id)
     }
 
+    /// The capacity plus the extra slots that violators hold, for which no child is evicted.
+    fn slots_with_violators(&self) -> usize {
+        let cap = self.limits.cap;
+        if !self.gives_extra_slots_to_violators() {
+            return cap.into();
+        }
+
+        let violators = self
+            .live_children()
+            .filter(|(_, child)| child.grounds.was_violator);
+        (usize::from(cap) + violators.count()).min(Capacity::with_extra_slots(cap).into())
+    }
+
     /// The children beyond the capacity, the most dispensable first.
     fn surplus(&self) -> Vec<NodeId> {
         let limited = self.limited_cap().is_some();
         let in_slots = self
             .live_children()
             .filter(|&(id, _)| limited || !self.is_guest(id));
-        let beyond_cap = in_slots.count().saturating_sub(self.limits.cap.into());
+        let beyond_cap = in_slots.count().saturating_sub(self.slots_with_violators());
         let beyond_keep = self
             .live_children()
             .count()
@@ -197,7 +210,7 @@ impl TreeState {
             let cap = child.slots.cap.unwrap_or(u8::MAX);
             (
                 !is_movable(id, child),
-                child.is_helper && cap > 0,
+                child.grounds.is_helper && cap > 0,
                 child.contact.hint.router(),
                 self.is_guest(id),
                 cap,

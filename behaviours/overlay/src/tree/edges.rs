@@ -8,16 +8,12 @@ use crate::{
     local::Local,
     price::Price,
     sums::BranchSums,
-    wire::{BranchShape, Down, Hop, ParentOffer, Pressure, TreeShape, Up},
+    wire::{BranchShape, Down, Hop, OfferKind, ParentOffer, Pressure, TreeShape, Up},
 };
 
 /// Strength of a member that has slots but makes a poor parent: it may be unreachable, or it runs a
 /// release that neither shapes its branch nor repairs it quickly.
 pub(super) const STRENGTH_DOUBTFUL: u16 = 1;
-
-/// Largest excess that a member accepts for another, in thousandths of its bound. The other's need
-/// is not verified, so a false report must cost little.
-const CONCESSION_MILLI_MAX: u16 = 100;
 
 /// The edge towards the root.
 #[derive(Clone, Debug)]
@@ -32,8 +28,6 @@ pub(crate) struct Parent {
     /// Its last request to find another parent, received at `pressure_at`.
     pub(super) pressure: Pressure,
     pub(super) pressure_at: Time,
-    /// The excess that this request asks the member to accept.
-    pub(super) concession_milli: Option<u16>,
     /// Its ancestors, nearest first.
     pub(super) path: Vec<Hop>,
     pub(super) path_serial: u32,
@@ -63,8 +57,7 @@ pub(crate) struct Child {
     /// See [`Up::next_best_us`].
     pub(crate) next_best_us: Option<u32>,
     pub(crate) slots: ChildSlots,
-    /// Whether it only forwards for other members.
-    pub(super) is_helper: bool,
+    pub(super) grounds: SlotGrounds,
     /// Whether it must switch to another parent.
     pub(super) evicted: bool,
     /// Number of requests to find another parent that it has received.
@@ -76,6 +69,15 @@ pub(crate) struct Child {
     /// Set while its claim is in transit. It occupies a slot until this time, but is not a child
     /// yet.
     pub(super) reserved: Option<Time>,
+}
+
+/// The grounds on which a child may hold an extra slot.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SlotGrounds {
+    /// Whether it only forwards for other members.
+    pub(super) is_helper: bool,
+    /// Whether it was over its bound when it asked for the slot.
+    pub(super) was_violator: bool,
 }
 
 /// A child's ability to take children of its own.
@@ -109,7 +111,6 @@ impl Parent {
             rooted: down.rooted,
             pressure: down.pressure,
             pressure_at: now,
-            concession_milli: None,
             path: down.path.clone().unwrap_or_default(),
             path_serial: down.path_serial,
             price: down.price.unwrap_or_default(),
@@ -126,15 +127,6 @@ impl Parent {
             self.pressure
         } else {
             Pressure::None
-        }
-    }
-
-    /// The excess that the member accepts under the current request, in thousandths of its bound.
-    pub(crate) fn concession_milli(&self, local: &Local) -> u16 {
-        if self.pressure(local) == Pressure::Yield {
-            self.concession_milli.unwrap_or(0).min(CONCESSION_MILLI_MAX)
-        } else {
-            0
         }
     }
 
@@ -167,7 +159,10 @@ impl Child {
                 free_in_branch: !offer.full,
                 shape: applicant.map(|it| it.branch.clone()),
             },
-            is_helper: offer.lends,
+            grounds: SlotGrounds {
+                is_helper: offer.lends,
+                was_violator: offer.kind == OfferKind::Violator,
+            },
             evicted: false,
             requests: 0,
             acked: None,

@@ -42,7 +42,6 @@ impl TreeState {
         if down.pressure > Pressure::None {
             parent.pressure = down.pressure;
             parent.pressure_at = now;
-            parent.concession_milli = down.concession_milli;
         }
         let price = down.price.unwrap_or_default();
         let repriced = std::mem::replace(&mut parent.price, price) != price;
@@ -124,15 +123,6 @@ impl TreeState {
             child.requests = child.requests.saturating_add(1);
         }
         self.send_down(local, child, pressure);
-    }
-
-    /// Asks `child` to find another parent, even `concession_milli` beyond its bound.
-    pub(crate) fn send_appeal(&self, local: &mut Local, child: NodeId, concession_milli: u16) {
-        let down = Down {
-            concession_milli: Some(concession_milli),
-            ..self.down(local, child, Pressure::Yield)
-        };
-        self.send(local, child, Body::Beat(Box::new(Heartbeat::Down(down))));
     }
 
     /// Sends a heartbeat to every child.
@@ -222,7 +212,6 @@ impl TreeState {
             rate: self.limits.rate,
             evicts,
             shape: self.tree_shape(child),
-            concession_milli: None,
         }
     }
 

@@ -1,7 +1,7 @@
 //! Child slots: their occupants, and the admission of new children.
 //!
 //! An eighth of the slots is reserved for orphans and violators. A member that only wants a cheaper
-//! edge cannot use the reserve.
+//! edge cannot use the reserve. Helpers have extra slots, which a root also gives to violators.
 
 use opus_core::{Contact, HomeRouter, NodeId, Time};
 use opus_model::Position;
@@ -11,7 +11,7 @@ use super::{
     admission::{self, Admission},
 };
 use crate::{
-    AvoidReason, Avoided,
+    AvoidReason, Avoided, Capacity,
     local::Local,
     wire::{HINTS_MAX, Need, OfferKind, ParentOffer},
 };
@@ -19,10 +19,6 @@ use crate::{
 /// One slot in eight is reserved, unless there are fewer than four. With eight slots per member,
 /// reserving a quarter makes the tree 4 to 10 % more expensive.
 const RESERVE_DIVISOR: u8 = 8;
-
-/// Helpers get a quarter more slots. Otherwise members that cannot be dialled could fill all slots,
-/// and no further member could attach.
-const HELPER_DIVISOR: u8 = 4;
 
 impl TreeState {
     /// Gives a slot to `child`. With `reserved`, the slot is only held until that time.
@@ -231,11 +227,27 @@ impl TreeState {
         }
         let withheld = kind == OfferKind::Violator && is_promised;
         self.free_slots(kind != OfferKind::Cheaper) > u8::from(withheld)
+            || (kind == OfferKind::Violator && self.free_slots_with_extra() > withheld.into())
+    }
+
+    /// Some members are within their bound only as children of the root, so no exchange of children
+    /// helps if they outnumber its slots.
+    pub(super) fn gives_extra_slots_to_violators(&self) -> bool {
+        self.limits.shares_extra_slots && !self.is_shaped() && self.limited_cap().is_none()
+    }
+
+    /// Free slots for violators, as far as the uplink feeds them; 0 unless they get extra ones.
+    fn free_slots_with_extra(&self) -> usize {
+        if !self.gives_extra_slots_to_violators() {
+            return 0;
+        }
+
+        let slots = Capacity::with_extra_slots(self.limits.cap).min(self.limits.keep);
+        usize::from(slots).saturating_sub(self.children.len())
     }
 
     pub(super) fn has_slot_for_helper(&self) -> bool {
-        let cap = self.limits.cap;
-        self.regular_children() < usize::from(cap) + usize::from(cap.div_ceil(HELPER_DIVISOR))
+        self.regular_children() < Capacity::with_extra_slots(self.limits.cap).into()
     }
 
     pub(crate) fn set_guests(&mut self, guests: Vec<NodeId>) {

@@ -303,9 +303,16 @@ impl Upload {
         }
         let cap = cap.max(u8::from(membership.is_rooted())).min(cap_max);
         let keep = allotted.keep.saturating_add(exempt);
+
+        // The extra slots of a root must fit its uplink too.
+        let children_max = if membership.is_rooted() {
+            Capacity::with_extra_slots(cap_max)
+        } else {
+            cap_max
+        };
         Capacity {
             cap,
-            keep: if keep >= cap_max && membership.guests().next().is_none() {
+            keep: if keep >= children_max && membership.guests().next().is_none() {
                 u8::MAX
             } else {
                 keep
