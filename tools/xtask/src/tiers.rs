@@ -33,7 +33,7 @@ const WAITING_TESTS_PER_CORE: usize = 2;
 pub(crate) enum TierArgs {
     /// Run the tests that are slow, measure time, or need more than Rust and loopback
     System {
-        /// Build nothing; use this output of `cargo test --no-run --message-format json`
+        /// Build nothing; use these JSON messages of `cargo test --profile dev --no-run`
         #[arg(long, value_name = "FILE")]
         built: Option<PathBuf>,
     },
@@ -50,8 +50,9 @@ pub(crate) fn run(root: &Path, args: &TierArgs, out: &mut impl Write) -> Result<
                 fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
             (Tier::System, messages)
         }
-        TierArgs::System { built: None } => (Tier::System, program::build(root, &[])?),
-        TierArgs::Long => (Tier::Long, program::build(root, &["--release"])?),
+        // The test profile is not optimised.
+        TierArgs::System { built: None } => (Tier::System, program::build(root, "dev")?),
+        TierArgs::Long => (Tier::Long, program::build(root, "release")?),
     };
 
     let cores = thread::available_parallelism()?.get();

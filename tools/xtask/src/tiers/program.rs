@@ -31,11 +31,11 @@ pub(super) struct ListedTest {
 }
 
 /// Builds all test programs, and returns cargo's messages.
-pub(super) fn build(root: &Path, flags: &[&str]) -> Result<Vec<u8>> {
+pub(super) fn build(root: &Path, profile: &str) -> Result<Vec<u8>> {
     let output = cargo(root)
         .args(["test", "--workspace", "--no-run"])
         .arg("--message-format=json-render-diagnostics")
-        .args(flags)
+        .args(["--profile", profile])
         .stderr(Stdio::inherit())
         .output()
         .context("cannot start cargo")?;
