@@ -87,7 +87,7 @@ impl Release {
         let path = self.folder().join(name);
         assert!(
             path.exists(),
-            "this test needs {}; set OPUS_RELEASES to the folder of releases",
+            "this test needs {}; run testnet/harness/releases/build, and set OPUS_RELEASES",
             path.display()
         );
         path
