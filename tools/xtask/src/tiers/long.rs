@@ -15,6 +15,9 @@ use crate::steps::Steps;
 /// As many as the example in docs/internals/testing.md runs.
 const FRESH_SEEDS: u64 = 2_000;
 
+/// Enough for the rank test to notice a small loss of quality.
+const FRESH_SEEDS_PER_SAMPLE: u64 = 20;
+
 /// With these variables, `opus-testnet internet` fails a case instead of skipping it.
 const NO_SKIPS: [&str; 4] = [
     "OPUS_REQUIRE_DATA",
@@ -42,6 +45,10 @@ pub(super) fn run(
         steps.run_command(out, &format!("opus-testnet {line}"), &mut command)?;
     }
 
+    // No other build enables the comparisons with gossipsub and zenoh.
+    let comparisons = ["check", "--package", "opus-bench", "--all-features"];
+    steps.run(root, out, "comparisons", &comparisons)?;
+
     let benches = ["bench", "--workspace", "--bench", "*", "--no-fail-fast"];
     steps.run(root, out, "benches", &benches)
 }
@@ -49,16 +56,17 @@ pub(super) fn run(
 /// The arguments of each run of `opus-testnet`.
 fn testnet_lines(root: &Path, first_seed: u64) -> Result<Vec<String>> {
     let mut lines = Vec::new();
-    for entry in fs::read_dir(root.join("testnet/scenarios"))? {
-        let path = entry?.path();
-        if path
-            .extension()
-            .is_some_and(|extension| extension == "toml")
-        {
-            lines.push(format!("run {}", path.strip_prefix(root)?.display()));
-        }
+    for name in toml_names(&root.join("testnet/scenarios"))? {
+        lines.push(format!("run testnet/scenarios/{name}.toml"));
     }
-    lines.sort();
+
+    let seeds = first_seed..first_seed + FRESH_SEEDS_PER_SAMPLE;
+    for sample in toml_names(&root.join("testnet/scenarios/samples"))? {
+        lines.push(match sample.strip_suffix(".ci") {
+            Some(name) => format!("run testnet/scenarios/{name}.toml --ci --seeds {seeds:?}"),
+            None => format!("run testnet/scenarios/{sample}.toml --seeds {seeds:?}"),
+        });
+    }
 
     let seeds = first_seed..first_seed + FRESH_SEEDS;
     lines.push(format!(
@@ -71,6 +79,19 @@ fn testnet_lines(root: &Path, first_seed: u64) -> Result<Vec<String>> {
     Ok(lines)
 }
 
+/// The sorted names of the TOML files in `folder`, without their extension.
+fn toml_names(folder: &Path) -> Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        if let Some(name) = entry?.file_name().to_string_lossy().strip_suffix(".toml") {
+            names.push(name.to_owned());
+        }
+    }
+
+    names.sort();
+    Ok(names)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -81,6 +102,8 @@ mod tests {
         for expected in [
             "run testnet/scenarios/dicast-100k.toml",
             "run testnet/scenarios/whole.toml --seeds 7..2007",
+            "run testnet/scenarios/fail.toml --seeds 7..27",
+            "run testnet/scenarios/fail.toml --ci --seeds 7..27",
             "internet",
         ] {
             assert!(lines.iter().any(|line| line == expected), "{lines:?}");
