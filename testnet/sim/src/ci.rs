@@ -23,8 +23,8 @@ pub struct CiOverrides {
     pub seeds: Option<Vec<u64>>,
     /// Expectations that do not apply at the reduced size. The scenario file gives the reasons.
     pub without: Vec<String>,
-    /// Entries of `[sampled]` at the reduced size.
-    pub sampled: BTreeMap<String, SampledAim>,
+    /// Replaces `[sampled]`. With an empty table, the reduced size must meet every aim.
+    pub sampled: Option<BTreeMap<String, SampledAim>>,
 }
 
 impl CiOverrides {

@@ -150,7 +150,10 @@ impl<K: ScenarioKind> ScenarioFile<K> {
     /// expectation, or a value is out of range.
     pub fn shrink(&mut self) -> Result<Vec<String>, ScenarioError> {
         self.reduced = true;
-        self.sampled.extend(self.ci.sampled.clone());
+        if let Some(sampled) = &self.ci.sampled {
+            self.sampled.clone_from(sampled);
+        }
+
         let mut changes = Vec::new();
         if let Some(nodes) = self.ci.nodes {
             self.resize(nodes)?;

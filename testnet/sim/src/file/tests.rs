@@ -154,6 +154,15 @@ fn rejects_unknown_samples_and_useless_floors() {
 }
 
 #[test]
+fn empty_ci_table_restores_the_aim_of_a_sampled_figure() {
+    let mut file = file(&format!("expect.drops_max = 0\n{SAMPLED}\n[ci.sampled]")).unwrap();
+    file.shrink().unwrap();
+
+    let limits: Vec<_> = file.bounds().map(|(_, bound)| bound.max).collect();
+    assert_eq!(limits, [0.0]);
+}
+
+#[test]
 fn ci_can_omit_a_sampled_figure() {
     let mut file = file(&format!("{SAMPLED}\nci.without = ['drops_max']")).unwrap();
     file.shrink().unwrap();
