@@ -22,7 +22,7 @@ pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_opus-node");
 pub(crate) fn require_built(name: &str) {
     assert!(
         Path::new(PROGRAM).with_file_name(name).exists(),
-        "this test needs {name}; run `cargo test --workspace --no-run`"
+        "this test needs {name}; run `cargo build --workspace`"
     );
 }
 

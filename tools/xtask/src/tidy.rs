@@ -133,6 +133,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "may download the sources of Wasmtime"]
     fn this_workspace_is_tidy() {
         let mut out = Vec::new();
         let ok = run(&workspace::root().unwrap(), &mut out).unwrap();

@@ -190,6 +190,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "may download the sources of Wasmtime"]
     fn this_workspace_has_the_core_and_knows_its_directory() {
         let members = members(&root().unwrap()).unwrap();
         assert_eq!(members["opus-core"].dir, "behaviours/core");

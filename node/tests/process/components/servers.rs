@@ -25,7 +25,7 @@ async fn answers(gateway: SocketAddr) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs /usr/bin/python3, /usr/bin/node"]
+#[ignore = "needs Landlock, /usr/bin/python3, /usr/bin/node"]
 async fn unmodified_server_is_a_replica_on_its_port_only() {
     let run = async |interpreter: &str, script: &str| {
         crate::bench::require_programs(&[interpreter]);

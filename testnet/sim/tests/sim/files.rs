@@ -118,13 +118,32 @@ fn check_bounds<K: ScenarioKind>(name: &str) -> usize {
     bounds.len()
 }
 
+/// Samples that are not stored, because each of their 40 seeds would take about a minute or more.
+const FLOOR_ONLY: [&str; 9] = [
+    "dicast-10k.ci.toml",
+    "dicast-10k.toml",
+    "dicast-hostile.toml",
+    "dicast-partition.toml",
+    "live-file.toml",
+    "live-lines.toml",
+    "live-relays.toml",
+    "trust-complaints.toml",
+    "trust-forged.toml",
+];
+
 /// Without a stored sample, only the floor would be checked.
 fn check_sample<K: ScenarioKind>(file: &ScenarioFile<K>, extension: &str) {
     for (key, floor) in file
         .bounds()
         .filter(|(key, _)| file.sampled.contains_key(*key))
     {
-        let path = folder().join(format!("samples/{}.{extension}", file.name));
+        let name = format!("{}.{extension}", file.name);
+        let path = folder().join("samples").join(&name);
+        if FLOOR_ONLY.contains(&name.as_str()) {
+            assert!(!path.exists(), "remove {name} from FLOOR_ONLY");
+            continue;
+        }
+
         let text = fs::read_to_string(&path).expect("the sample is stored");
         let sample: SeedSample = toml::from_str(&text).expect("the sample is valid");
 

@@ -69,6 +69,8 @@ fn script(need: &str) -> &'static str {
         "data" => r#"test -d "${OPUS_DATA:-../shared/data}""#,
         "releases" => RELEASES,
         "pip" => PIP,
+        // System call 444 returns the version of Landlock. Version 4 can restrict ports.
+        "Landlock" => "perl -e 'exit(syscall(444, 0, 0, 1) < 4)'",
         "IPv6" => "grep ' lo$' /proc/net/if_inet6",
         "wasm32" => r#"test -d "$(rustc --print target-libdir --target wasm32-unknown-unknown)""#,
         "nginx with RTMP" => {

@@ -286,9 +286,8 @@ proptest! {
             check_all(&world);
         }
         // There is no record if no node has a value at the end.
-        let Some((_, down, ..)) = world.read.clone() else {
-            return Ok(());
-        };
+        prop_assume!(world.read.is_some());
+        let (_, down, ..) = world.read.clone().unwrap();
         let held = std::time::Duration::ZERO;
         let answer = down.answer(held, world.down_width, &spec).unwrap();
         let half = (answer.hi - answer.lo) / 2.0;
