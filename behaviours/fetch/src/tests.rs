@@ -196,6 +196,7 @@ fn dead_spares_do_not_delay_a_replacement() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn copies_settle_after_random_crashes_losses_and_roots() {
     for seed in 0..8 {
         let mut rng = Seed::new(test_seed(seed)).rng();

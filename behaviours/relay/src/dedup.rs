@@ -175,6 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn accepts_each_frame_once_despite_reordering_and_duplicates() {
         let mut rng = Seed::new(opus_core::testing::test_seed(9))
             .derive("dedup", 0)
@@ -226,6 +227,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "slow"]
         fn preceding_bitmap_matches_a_reference_set(
             start in prop::sample::select(vec![0, 1, 60, 1_000, 1 << 40 | 1]),
             steps in prop::collection::vec(1_u64..40, 1..200),

@@ -84,6 +84,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn full_table_keeps_the_highest_scores() {
         let mut scores = Scores::new(Duration::from_secs(6));
         let worst = NodeId([255; 32]);

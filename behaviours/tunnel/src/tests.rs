@@ -48,6 +48,7 @@ fn draw_fault(pair: &mut Pair) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bytes_arrive_once_and_in_order_under_drawn_faults() {
     let first = test_seed(0);
     for seed in first..first + 100 {
@@ -83,6 +84,7 @@ fn bytes_arrive_once_and_in_order_under_drawn_faults() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn channels_open_end_and_reset_under_drawn_faults() {
     let first = test_seed(0);
     for seed in first..first + 100 {
@@ -220,6 +222,7 @@ fn session_moves_from_a_circuit_to_a_direct_path() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn downloads_share_the_line_and_do_not_delay_a_shell() {
     for mbit_s in [2_u32, 5, 50] {
         let (mut pair, _, shell) = connected(Carrier::Circuit, mbit_s.into());

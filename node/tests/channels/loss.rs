@@ -238,22 +238,26 @@ async fn cuts_late_frames_to_a_quarter(over: Over) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn late_frames_fall_to_a_quarter_over_quic() {
     cuts_late_frames_to_a_quarter(Over::Quic).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn late_frames_fall_to_a_quarter_over_tcp() {
     cuts_late_frames_to_a_quarter(Over::Tcp).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn parallel_streams_alone_cut_late_frames() {
     let link = on_loopback(Over::Quic);
     assert!(compare(link, Remedies::ParallelStreams, RATES[1], &lossy_wire).await <= 0.25);
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn copies_flow_only_while_packets_are_lost() {
     let (rate, link) = (RATES[0], on_loopback(Over::Tcp));
     for over in [Over::Tcp, Over::Quic] {

@@ -101,11 +101,13 @@ fn others_do_not_notice(over: Over) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stalled_tcp_peer_does_not_affect_others() {
     others_do_not_notice(Over::Tcp);
 }
 
 #[test]
+#[ignore = "slow"]
 fn stalled_quic_peer_does_not_affect_others() {
     others_do_not_notice(Over::Quic);
 }

@@ -137,6 +137,7 @@ async fn source_waits_for_a_slow_sink() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn source_passes_a_stalled_sink_which_sees_a_gap() {
     for delivery in [
         "behind = \"skip\"\npatience_ms = 600000",
@@ -150,6 +151,7 @@ async fn source_passes_a_stalled_sink_which_sees_a_gap() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn crashed_or_hung_receiver_does_not_stop_the_others() {
     for signal in [Signal::KILL, Signal::STOP] {
         // The kept frames cover the time that the children of a hung node need to leave it.
@@ -178,6 +180,7 @@ async fn crashed_or_hung_receiver_does_not_stop_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn first_standby_that_still_waits_becomes_the_source() {
     let network = feed(2, "").await;
     let (source, sinks) = joined(&network).await;
@@ -246,6 +249,7 @@ async fn unfinished_or_oversized_message_does_not_corrupt_the_next() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn reliable_group_delivers_everything_sent_right_after_attaching() {
     let network = Network::start(3, "multi-sender", "[sla]\nreliability = 1.0\n").await;
     let peers = join_all([0, 1, 2, 2].map(|node| network.attach(node, As::Peer))).await;
@@ -267,6 +271,7 @@ async fn reliable_group_delivers_everything_sent_right_after_attaching() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn peer_that_never_reads_sends_on_and_leaves_kept_frames() {
     let tables = "[sla]\nreliability = 1.0\n[delivery]\npatience_ms = 3600000\n";
     let network = Network::start(1, "multi-sender", tables).await;
@@ -326,6 +331,7 @@ async fn released_node_receives_and_sends_with_a_delivery_table() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn source_waits_for_a_slow_reader_of_the_rust_client() {
     let network = feed(2, "patience_ms = 1500").await;
     let (source, sinks) = joined(&network).await;

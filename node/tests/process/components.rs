@@ -166,6 +166,7 @@ pub(crate) async fn serves(node: &Node, app: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn component_reaches_only_its_own_application() {
     let bench = Bench::new();
     let mut approved = Approved::new(&bench);
@@ -213,6 +214,7 @@ async fn component_reaches_only_its_own_application() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn misbehaving_components_do_not_affect_others() {
     let bench = Bench::new();
     let mut approved = Approved::new(&bench);

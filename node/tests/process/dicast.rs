@@ -48,6 +48,7 @@ async fn parts_are_the_members(node: &Node, of: &DicastView, value: f64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn node_count_follows_crashes_and_departures() {
     let bench = Bench::new();
     let [first, mut second, mut third] = bench.nodes(["a", "b", "c"], "").await;

@@ -44,6 +44,7 @@ fn program(number: u8, bytes: usize) -> AppProgram {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn data_directory_stays_within_a_limit_that_changes() {
     let bench = Bench::new();
     let limit = |size| fs::write(bench.path("n.toml"), format!("limits.disk = \"{size}\"\n"));

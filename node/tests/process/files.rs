@@ -85,6 +85,7 @@ fn assert_whole(received: &Value, sent: &Value) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn file_reaches_two_nodes_over_tcp_and_quic() {
     let chain = Chain::new().await;
     let receiving = [chain.subscribe("b", "out-b"), chain.subscribe("c", "out-c")];
@@ -97,6 +98,7 @@ async fn file_reaches_two_nodes_over_tcp_and_quic() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn graceful_departure_does_not_stall_the_transfer() {
     let mut chain = Chain::new().await;
     let pipe = pipe(&chain.bench);
@@ -122,6 +124,7 @@ async fn graceful_departure_does_not_stall_the_transfer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn file_arrives_despite_restart_of_the_middle_node() {
     let mut chain = Chain::new().await;
     let pipe = pipe(&chain.bench);

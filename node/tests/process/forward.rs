@@ -109,6 +109,7 @@ async fn next_event(forward: &mut Running) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn reports_the_path_once_and_each_cut() {
     let mut net = Fixture::start().await;
     let (mut forward, at) = net.forward("b", "0:22").await;

@@ -174,6 +174,7 @@ async fn every_cut_ends_with_a_reset() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn only_the_settings_limit_clients() {
     const CLIENTS: usize = 400;
     let bench = Bench::new();

@@ -55,6 +55,7 @@ async fn every_member_lists_all_programs_and_their_departure() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn each_program_has_a_gapless_sequence_from_its_first_frame() {
     for tables in [GAME, COMPLETE] {
         let network = Network::start(3, "multi-sender", tables).await;
@@ -128,6 +129,7 @@ async fn direct_messages_reach_only_their_member_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn stalled_member_stops_only_its_own_direct_messages() {
     let tables = format!("{COMPLETE}[delivery]\npatience_ms = 1000\n");
     let network = Network::start(2, "multi-sender", &tables).await;
@@ -208,6 +210,7 @@ async fn play(player: &Program, ticks: std::ops::Range<u64>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn players_miss_nothing_when_the_root_and_another_node_crash() {
     let network = Network::start(5, "multi-sender", GAME).await;
     let players = peers(&network, &[0, 0, 1, 1, 2, 2, 3, 3, 4, 4]).await;

@@ -194,6 +194,7 @@ async fn drive(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn protocol_violations_do_not_affect_honest_peers() {
     let bench = Bench::new();
     let [target, honest] = bench

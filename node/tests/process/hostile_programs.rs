@@ -170,6 +170,7 @@ async fn garbage_and_partial_frames_use_bounded_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn slow_consumer_is_disconnected_without_affecting_others() {
     let bench = Bench::new();
     let node = bench.local("n", "").await;

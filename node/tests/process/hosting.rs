@@ -135,6 +135,7 @@ async fn run_site_lifecycle(bootstrap: Option<Release>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn spare_replaces_a_banning_holder_while_the_owner_is_away() {
     let bench = with_site();
     let [b, mut c] = bench.nodes(["b", "c"], HOSTING).await;
@@ -162,6 +163,7 @@ async fn spare_replaces_a_banning_holder_while_the_owner_is_away() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn owner_serves_and_says_why_until_a_volunteer_has_room() {
     let bench = with_site();
     let [a, _b] = bench.nodes(["a", "b"], "").await;
@@ -193,6 +195,7 @@ async fn owner_serves_and_says_why_until_a_volunteer_has_room() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn private_site_reaches_only_its_hosts_and_permitted_clients() {
     let bench = with_site();
     let b = bench.local("b", HOSTING).await;

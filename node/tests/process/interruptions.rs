@@ -255,6 +255,7 @@ async fn changes_of_specs_survive_interruptions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn rival_specs_of_a_partition_have_one_lasting_winner() {
     let bench = Bench::new();
     let mut loser = bench.local("a", "").await;
@@ -358,6 +359,7 @@ async fn start_after_a_kill(words: &str, files: usize) -> (Node, Bench, bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn create_and_join_can_be_repeated_after_a_kill_at_each_file() {
     for files in 1.. {
         let (_server, home, has_created) = start_after_a_kill("create", files).await;

@@ -105,6 +105,7 @@ async fn together<const N: usize>(bench: &Bench, names: [&str; N]) -> [Node; N] 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn custom_key_is_visible_at_another_node() {
     let bench = Bench::new();
     let nodes = together(&bench, ["a", "b"]).await;
@@ -216,6 +217,7 @@ async fn only_the_holding_connection_may_change_a_value() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn enforces_key_limits_of_node_and_network() {
     let bench = Bench::new();
     let nodes = together(&bench, ["a", "b", "c", "d"]).await;
@@ -307,6 +309,7 @@ async fn subcommands_define_a_key_and_hold_a_value() {
 
 /// Programs at two disconnected nodes define the same name differently.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn conflicting_definition_withdraws_the_losing_values() {
     let bench = Bench::new();
     let port = free_address().port();

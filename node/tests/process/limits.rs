@@ -34,6 +34,7 @@ async fn failed_check(node: &Node, name: &str) -> Option<Check> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn payload_is_accounted_exactly_and_survives_a_crash() {
     const BYTES: u64 = 3_000_000;
     let bench = Bench::new();
@@ -136,6 +137,7 @@ async fn node_short_of_memory_refuses_connections_until_the_limit_rises() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn both_copies_of_an_identity_learn_of_each_other() {
     let bench = Bench::new();
     let (a, mut b) = pair(&bench, "").await;

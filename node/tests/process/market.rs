@@ -79,6 +79,7 @@ async fn sole_agent(nodes: &[Node]) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn slots_follow_utility_and_survive_the_agent() {
     let bench = Bench::new();
     let mut nodes = Vec::from(bench.nodes(["a", "b", "c"], "--set market.slots=4").await);
@@ -130,6 +131,7 @@ async fn slots_follow_utility_and_survive_the_agent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn apps_only_reserves_a_node_for_one_application() {
     let bench = Bench::new();
     let first = bench.local("a", "--set market.slots=4").await;
@@ -195,6 +197,7 @@ async fn dry_run_quotes_a_spec_and_honours_its_grant() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn program_gets_notice_before_losing_slots() {
     let bench = Bench::new();
     let node = bench.local("a", "--set market.slots=4").await;

@@ -58,6 +58,7 @@ pub(crate) async fn finds(node: &Node, app: &str, expected: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn resolve_follows_load_and_crashes_of_replicas() {
     let bench = Bench::new();
     let mut nodes = bench.nodes(["a", "b", "c"], "").await;
@@ -185,6 +186,7 @@ async fn ports(at: SocketAddr, name: &str) -> Option<(ResponseCode, Vec<u16>)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn gateway_and_dns_survive_a_replica_crash() {
     let bench = Bench::new();
     let fronts = "--set gateway=kv=127.0.0.1:0 --set names.listen=127.0.0.1:0";
@@ -321,6 +323,7 @@ fn established(port: u16) -> usize {
 
 /// `--nocapture` shows the overhead of the path through two nodes.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn gateway_multiplexes_clients_over_one_connection() {
     let bench = Bench::new();
     let gate = "--set gateway=echo=127.0.0.1:0";

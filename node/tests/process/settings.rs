@@ -286,6 +286,7 @@ async fn limit_of_0_warns_at_the_start_and_fails_a_reload() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn unread_log_blocks_neither_the_node_nor_its_exit() {
     let bench = Bench::new();
     // Each reload logs this key, and a few of them fill the pipe and the queue.

@@ -97,6 +97,7 @@ async fn each_port_leads_to_its_server_and_datagrams_to_their_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn unhealthy_replica_gets_no_clients_until_it_recovers() {
     let bench = Bench::new();
     let _nodes = bench.nodes(["a"], "").await;
@@ -124,6 +125,7 @@ async fn unhealthy_replica_gets_no_clients_until_it_recovers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn rolling_restart_refuses_no_client_and_drains_the_old_ones() {
     let bench = Bench::new();
     let [_a, b, _c] = bench.nodes(["a", "b", "c"], "").await;

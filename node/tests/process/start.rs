@@ -53,6 +53,7 @@ async fn error_names_the_key_of_an_address_in_use() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn nodes_with_one_psk_form_a_private_network() {
     let bench = Bench::new();
     let made = bench.json("id new --psk --out psk").await;

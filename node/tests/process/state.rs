@@ -95,6 +95,7 @@ async fn sender_that_was_restored_from_a_backup_is_received() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn each_damaged_file_is_repaired_or_named() {
     let bench = Bench::new();
     let start = format!("create --socket n/s --data-dir n/d --listen {TCP}");

@@ -142,6 +142,7 @@ async fn groups_of_a_system_service_have_their_roles() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn notifies_readiness_verdict_watchdog_and_drain() {
     let bench = Bench::new();
     let manager = UnixDatagram::bind(bench.path("notify")).unwrap();

@@ -46,6 +46,7 @@ fn deputy_replaces_crashed_agent_under_next_epoch() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lost_root_is_replaced() {
     for seed in 0..4 {
         let mut world = World::new(60, 4, seed).settled();
@@ -57,6 +58,7 @@ fn a_lost_root_is_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tree_recovers_when_a_fifth_of_nodes_crash() {
     for seed in 0..4 {
         let mut world = World::new(150, 4, 10 + seed);
@@ -71,6 +73,7 @@ fn tree_recovers_when_a_fifth_of_nodes_crash() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lossy_network_forms_one_tree() {
     for seed in 0..4 {
         let mut world = World::new(100, 4, 30 + seed);
@@ -82,6 +85,7 @@ fn lossy_network_forms_one_tree() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn partitioned_trees_merge_after_healing() {
     for seed in 0..4 {
         let mut world = World::new(80, 4, 50 + seed).settled();

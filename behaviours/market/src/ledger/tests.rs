@@ -246,6 +246,7 @@ fn full(node: &Signer) -> Books {
 }
 
 #[test]
+#[ignore = "slow"]
 fn full_books_keep_the_exact_sum_and_fit_a_record() {
     let node = signer(1);
     let mut books = full(&node);

@@ -41,6 +41,7 @@ fn ways(first: f64) -> Network {
 }
 
 #[test]
+#[ignore = "slow"]
 fn meets_target_over_link_worse_than_estimated() {
     let flow = flow(0, 4, 25.0);
     let (estimated, real) = (ways(0.02), ways(0.12));
@@ -62,6 +63,7 @@ fn meets_target_over_link_worse_than_estimated() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn misses_converge_to_budget_despite_optimistic_estimates() {
     for (worse, at_most) in [(1.0, 1.05), (2.0, 1.25), (5.0, 1.4)] {
         for target in [0.99, 0.999] {

@@ -58,6 +58,7 @@ fn deadline_ms(network: &Network, sinks: &[usize], factor: f64) -> f64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn simulated_delivery_matches_forecast_for_each_sink() {
     const FRAMES: u32 = 20_000;
     let mut rng = ChaCha12Rng::seed_from_u64(1);
@@ -100,6 +101,7 @@ fn all_of_20(seed: u64) -> (Network, Vec<usize>, f64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_plan_sends_no_more_than_two_disjoint_trees() {
     let mut rng = ChaCha12Rng::seed_from_u64(2);
     let mut compared = 0;

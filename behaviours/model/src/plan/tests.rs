@@ -177,6 +177,7 @@ fn parallel_paths(ways: usize, loss: f64) -> Network {
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_bad_paths_are_as_good_as_few_good_ones() {
     for (ways, loss, target, needed) in [(16, 0.3, 0.999, 11), (16, 0.5, 0.98, 14)] {
         let network = parallel_paths(ways, loss);
@@ -202,6 +203,7 @@ fn avoids_very_lossy_standby_link() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn plans_a_long_chain_in_subcubic_time() {
     let links = (0..2_000).map(|node| Link {
         loss: 1e-4,

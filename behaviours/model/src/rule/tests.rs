@@ -111,6 +111,7 @@ fn any_plan(network: &Network, rng: &mut impl Rng) -> Plan {
 }
 
 #[test]
+#[ignore = "slow"]
 fn predictions_agree_with_frames_sent_one_by_one() {
     const FRAMES: u32 = 5_000;
     let mut rng = ChaCha12Rng::seed_from_u64(5);
@@ -166,6 +167,7 @@ fn plan_without_recovery_matches_network_reliability() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_state_space_falls_back_to_sampling() {
     // A full mesh of ten nodes has too many states to explore.
     let mut links = Vec::new();

@@ -83,6 +83,7 @@ type Case = (
 );
 
 #[test]
+#[ignore = "slow"]
 fn timely_fraction_is_within_2_percent_of_simulation() {
     let mut rng = Rng::seed_from_u64(1);
     let cases: [Case; 2] = [

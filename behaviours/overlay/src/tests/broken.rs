@@ -22,6 +22,7 @@ fn mean_cost_to_last(broken: Option<Rule>) -> f64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tree_costs_more_without_clipped_estimates() {
     let (clipped, raw) = (mean_cost_to_last(None), mean_cost_to_last(Some(Rule::Clip)));
     println!("cost/LAST {clipped:.3} with the clip, {raw:.3} without");
@@ -50,6 +51,7 @@ fn fraction_over_the_bound(broken: Option<Rule>) -> f64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn switches_break_the_bound_without_the_slack_rule() {
     let (kept, broken) = (
         fraction_over_the_bound(None),

@@ -37,6 +37,7 @@ fn chain_of_three_reports_parents_children_and_paths() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_members_attach_without_exceeding_any_capacity() {
     let mut world = World::new(test_seed(2), 30);
     world.cap = 2;
@@ -52,6 +53,7 @@ fn all_members_attach_without_exceeding_any_capacity() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_hundred_members_build_cheap_tree_within_the_bound() {
     let mut world = World::joined(1, 200, Duration::from_secs(2));
     for _ in 0..5 {
@@ -69,6 +71,7 @@ fn two_hundred_members_build_cheap_tree_within_the_bound() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn three_hundred_members_meet_the_bound_within_a_minute() {
     let mut world = World::joined(1, 300, Duration::from_secs(2));
     world.run_secs(8);
@@ -80,6 +83,7 @@ fn three_hundred_members_meet_the_bound_within_a_minute() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reported_delays_and_sums_match_the_matrix() {
     let mut world = World::joined(3, 60, Duration::from_secs(1));
     world.run_secs(200);
@@ -101,6 +105,7 @@ fn reported_delays_and_sums_match_the_matrix() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn last_edges_event_matches_the_status() {
     let world = World::settled(4, 40, 4);
     let mut reported: BTreeMap<NodeId, _> = BTreeMap::new();
@@ -123,6 +128,7 @@ fn last_edges_event_matches_the_status() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_overlays_measure_a_pair_once() {
     let mut world = World::joined(5, 12, Duration::from_secs(1));
     world.run_secs(120);

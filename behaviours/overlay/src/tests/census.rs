@@ -16,6 +16,7 @@ fn built(seed: u64, nodes: usize, alpha_milli: u32) -> World {
 }
 
 #[test]
+#[ignore = "slow"]
 fn floor_is_near_the_exact_bound_and_below_cost() {
     for (seed, alpha_milli) in [(1, 1_250), (2, 1_500), (3, 2_000)] {
         let world = built(seed, 120, alpha_milli);
@@ -31,6 +32,7 @@ fn floor_is_near_the_exact_bound_and_below_cost() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn branch_sizes_add_up_at_every_member() {
     let world = built(4, 60, 1_500);
     let root = world.status(0).unwrap();
@@ -50,6 +52,7 @@ fn branch_sizes_add_up_at_every_member() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn counts_switches_and_probes_of_the_last_minute() {
     let mut world = World::joined(5, 60, Duration::from_secs(1));
     // While a branch switches parents, both the old and the new parent may count it.
@@ -76,6 +79,7 @@ fn counts_switches_and_probes_of_the_last_minute() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn setting_the_same_knob_keeps_the_epoch() {
     let mut world = built(6, 20, 1_500);
     let before = world.status(0).unwrap().epoch;

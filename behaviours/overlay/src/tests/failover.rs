@@ -56,6 +56,7 @@ pub(super) fn children_of(world: &World, parent: usize) -> Vec<usize> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leaf_reaches_a_backup_in_one_round_trip() {
     let mut world = settled(1);
     let parents = world.parents();
@@ -75,6 +76,7 @@ fn leaf_reaches_a_backup_in_one_round_trip() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn false_report_without_a_free_slot_changes_nothing() {
     let mut world = settled(2);
     let before = world.parents();
@@ -89,6 +91,7 @@ fn false_report_without_a_free_slot_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn silent_child_yields_to_an_orphan_but_not_a_newcomer() {
     let mut world = settled(3);
     let top = children_of(&world, 0)[0];

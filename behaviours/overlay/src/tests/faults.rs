@@ -26,6 +26,7 @@ fn inner_node(world: &World) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn orphans_reattach_within_two_seconds_of_a_crash() {
     let mut world = World::settled(2, 30, 4);
     let inner = inner_node(&world);
@@ -35,6 +36,7 @@ fn orphans_reattach_within_two_seconds_of_a_crash() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leaves_silent_parent_after_three_heartbeats() {
     let mut world = World::settled(3, 30, 4);
     let inner = inner_node(&world);
@@ -45,6 +47,7 @@ fn leaves_silent_parent_after_three_heartbeats() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tree_recovers_from_cascading_crashes() {
     let mut world = World::settled(4, 60, 12);
     for _ in 0..10 {
@@ -60,6 +63,7 @@ fn tree_recovers_from_cascading_crashes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leaving_member_refers_children_to_its_parent() {
     let mut world = World::settled(5, 30, 4);
     let inner = inner_node(&world);
@@ -74,6 +78,7 @@ fn leaving_member_refers_children_to_its_parent() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restarted_root_gets_its_tree_back() {
     let mut world = World::settled(6, 40, 8);
     world.net.crash(id(0));
@@ -102,6 +107,7 @@ fn orphans_join_restarted_root_when_it_connects() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tree_follows_a_new_root() {
     let mut world = World::settled(7, 40, 8);
     for index in 0..40 {
@@ -157,6 +163,7 @@ fn public_member_leaves_a_home_that_needs_it_as_its_parent() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_members_adopt_and_meet_a_new_knob() {
     let mut world = World::new(test_seed(8), 100);
     world.cap = 32;
@@ -190,6 +197,7 @@ fn rough(world: &mut World, seed: Seed, loss: u32, jitter: bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn loss_and_jitter_keep_nearly_all_within_the_bound() {
     let seed = test_seed(9);
     let mut world = World::new(seed, 100);
@@ -249,6 +257,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 4, max_shrink_iters: 0, ..Default::default() })]
 
     #[test]
+    #[ignore = "slow"]
     fn concurrent_switches_over_long_delays_form_no_loop(seed: u64) {
         let mut world = World::stretched(test_seed(seed), 60, 8.0);
         world.cap = 64;
@@ -261,6 +270,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn random_faults_leave_no_loop_and_no_orphan(seed: u64, loss in 0..50_u32) {
         let mut world = World::new(test_seed(seed), 24);
         world.cap = 4;

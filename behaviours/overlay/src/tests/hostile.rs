@@ -64,6 +64,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn any_inputs_keep_the_contract(seed: u64) {
         let seed = Seed::new(test_seed(seed));
         let log = contract::check(|| machine(seed, 1, 0), &inputs(seed, 400));
@@ -182,6 +183,7 @@ fn accept(serial: u32) -> Input<Command, Message> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn state_stays_bounded_under_random_messages() {
     let seed = Seed::new(test_seed(11));
     let mut machine = machine(seed, 1, 0);

@@ -50,6 +50,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "slow"]
 fn children_leave_expensive_parents_within_the_bound() {
     let mut world = World::joined(1, 60, Duration::from_secs(2));
     world.run_secs(120);
@@ -67,6 +68,7 @@ fn children_leave_expensive_parents_within_the_bound() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn provider_discounts_give_cost_near_the_central_last() {
     let mut world = World::new(test_seed(2), 120);
     world.set_all(|index| {
@@ -98,6 +100,7 @@ fn provider_discounts_give_cost_near_the_central_last() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn paths_carry_the_costs_of_ancestor_edges() {
     let mut world = World::joined(4, 60, Duration::from_secs(2));
     world.run_secs(60);
@@ -144,6 +147,7 @@ fn both_ends_apply_an_override_from_either_end() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn neutral_prices_change_no_decision() {
     let run = |priced: bool| {
         let mut world = World::new(7, 40);

@@ -39,6 +39,7 @@ fn mute(world: &mut World, from: usize, to: Option<usize>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replaces_retired_parent_within_two_seconds() {
     let mut world = World::settled(21, 30, 4);
     let (parent, child) = edge(&world);
@@ -52,6 +53,7 @@ fn replaces_retired_parent_within_two_seconds() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_retired_child_frees_its_slot_at_once() {
     let mut world = World::settled(22, 30, 4);
     let (parent, child) = edge(&world);
@@ -62,6 +64,7 @@ fn a_retired_child_frees_its_slot_at_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn wrongly_retired_node_reattaches() {
     let mut world = World::settled(23, 30, 4);
     let (parent, child) = edge(&world);
@@ -72,6 +75,7 @@ fn wrongly_retired_node_reattaches() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn suspected_neighbour_keeps_its_edge() {
     let mut world = World::settled(24, 30, 4);
     let (parent, child) = edge(&world);

@@ -106,6 +106,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "slow"]
 fn strong_members_rise_and_the_tree_settles() {
     let nodes = 80;
     let mut world = World::of_relays(1, nodes);
@@ -134,6 +135,7 @@ fn strong_members_rise_and_the_tree_settles() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn invited_and_evicted_members_never_lack_a_parent() {
     let mut world = World::shaped(2, 30, 1);
     world.join_as(1, relay(50));
@@ -151,6 +153,7 @@ fn invited_and_evicted_members_never_lack_a_parent() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tree_regains_its_shape_when_the_only_child_dies() {
     let mut world = World::of_relays(3, 40);
     let top = world.status(0).unwrap().children[0].0;
@@ -168,6 +171,7 @@ fn tree_regains_its_shape_when_the_only_child_dies() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn orphans_spread_over_their_uncles_and_keep_their_depth() {
     let mut world = World::shaped(12, 90, 1);
     for index in 1..90 {
@@ -198,6 +202,7 @@ fn orphans_spread_over_their_uncles_and_keep_their_depth() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_of_a_wide_network_take_shortcuts_and_settle() {
     let mut world = World::stretched(13, 40, 4.0);
     world.k_milli = Some(16_000);

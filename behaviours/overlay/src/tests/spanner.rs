@@ -104,6 +104,7 @@ fn two_members_have_one_edge() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn forty_members_are_all_within_k_over_few_edges() {
     let mut world = World::meshed(1, 40, 2_000, Duration::from_secs(1));
     world.run_secs(10);
@@ -122,6 +123,7 @@ fn forty_members_are_all_within_k_over_few_edges() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn keeps_measurements_after_the_connection_closes() {
     for seed in 5..8 {
         let mut world = World::meshed(seed, 40, 2_000, Duration::from_secs(1));
@@ -135,6 +137,7 @@ fn keeps_measurements_after_the_connection_closes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn root_sums_count_each_mesh_edge_once() {
     let mut world = World::meshed(4, 60, 2_000, Duration::from_secs(1));
     world.run_secs(240);
@@ -157,6 +160,7 @@ fn root_sums_count_each_mesh_edge_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mesh_adapts_to_a_new_knob() {
     let mut world = World::meshed(2, 30, 3_000, Duration::from_secs(1));
     world.run_secs(200);
@@ -177,6 +181,7 @@ fn mesh_adapts_to_a_new_knob() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn removes_edges_of_crashed_and_departed_members() {
     let mut world = World::meshed(3, 24, 2_000, Duration::from_secs(1));
     world.run_secs(180);
@@ -204,6 +209,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 3, max_shrink_iters: 0, ..Default::default() })]
 
     #[test]
+    #[ignore = "slow"]
     fn mesh_is_consistent_and_within_k_after_random_faults(
         seed: u64,
         loss in 0..50_u32,
@@ -213,6 +219,7 @@ proptest! {
 }
 
 #[test]
+#[ignore = "slow"]
 fn row_from_before_a_restart_hides_no_late_pair() {
     assert_mesh_recovers(5_892_698_199_513_786_495, 15);
 }

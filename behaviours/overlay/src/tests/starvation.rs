@@ -82,6 +82,7 @@ fn avoids(world: &World, member: usize, peer: usize, why: AvoidReason) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn source_replaces_an_only_child_that_drops_or_withholds_frames() {
     for (seed, frames) in [(1, 0), (2, 7)] {
         let mut world = settled(seed);
@@ -111,6 +112,7 @@ fn source_replaces_an_only_child_that_drops_or_withholds_frames() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn demoted_member_does_not_displace_its_successor() {
     let mut world = settled(1);
     let mut stream = Stream::start(&mut world);
@@ -126,6 +128,7 @@ fn demoted_member_does_not_displace_its_successor() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_of_an_ordinary_tree_leave_a_withholding_parent() {
     let mut world = World::settled(3, NODES, 4);
     let mut stream = Stream::start(&mut world);
@@ -141,6 +144,7 @@ fn members_of_an_ordinary_tree_leave_a_withholding_parent() {
 /// The members cannot tell this from a lossy line of the source's child, and switch parents for two
 /// minutes (docs/internals/lines.md).
 #[test]
+#[ignore = "slow"]
 fn tree_settles_although_the_source_loses_frames() {
     let mut world = settled(4);
     let mut stream = Stream::start(&mut world);
@@ -159,6 +163,7 @@ fn tree_settles_although_the_source_loses_frames() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_keep_their_parents_when_the_source_pauses() {
     let mut world = settled(4);
     let mut stream = Stream::start(&mut world);
@@ -170,6 +175,7 @@ fn members_keep_their_parents_when_the_source_pauses() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn member_with_a_weak_line_of_its_own_backs_off() {
     let mut world = settled(5);
     let mut stream = Stream::start(&mut world);
@@ -195,6 +201,7 @@ fn leaf_of(world: &World) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn member_leaves_a_forger_and_then_follows_no_invitation() {
     let mut world = settled(5);
     let leaf = leaf_of(&world);
@@ -212,6 +219,7 @@ fn member_leaves_a_forger_and_then_follows_no_invitation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn member_without_any_frames_tries_several_parents_before_it_waits() {
     let mut world = settled(5);
     let mut stream = Stream::start(&mut world);

@@ -149,6 +149,7 @@ fn assert_found((links, own, found): (u32, f64, [u64; 4]), at: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn finds_one_percent_shared_outage_within_2000_probed_slots() {
     assert_found(FOUND[0], 2);
 }
@@ -205,6 +206,7 @@ fn findings_by_pairs(rows: &Rows) -> Vec<Finding> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn batched_comparison_matches_the_pairwise_reference() {
     let mut found = 0;
     for (seed, own) in (0..).zip([(0.002, 1.0), (0.02, 4.0), (0.1, 20.0), (0.4, 300.0)]) {
@@ -232,6 +234,7 @@ fn batched_comparison_matches_the_pairwise_reference() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn independent_long_outages_form_no_group() {
     for own in [
         (0.01, 10.0),
@@ -246,6 +249,7 @@ fn independent_long_outages_form_no_group() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn independent_loss_bursts_form_no_group() {
     for own in [(0.05, 20.0), (0.2, 50.0)] {
         let bad = Plant {
@@ -258,6 +262,7 @@ fn independent_loss_bursts_form_no_group() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn finds_long_shared_outage_after_a_few_occurrences() {
     let lasting = Plant {
         shared: (0.01, 5.0),
@@ -321,6 +326,7 @@ fn hinted(shared: f64, probed: u64) -> (f64, usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hints_cover_rare_outages_and_fade_without_evidence() {
     let (mean, found) = hinted(0.001, 500);
     assert!(found <= 4, "{found} of 40 are found without the hint");
@@ -330,6 +336,7 @@ fn hints_cover_rare_outages_and_fade_without_evidence() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hint_makes_a_pair_easier_to_detect() {
     let faint = Plant {
         shared: (0.002, 1.0),

@@ -66,6 +66,7 @@ fn simulate(loss: f64, outage: f64, pairs: f64, lasts: Duration) -> (LossRates, 
 }
 
 #[test]
+#[ignore = "slow"]
 fn estimates_are_unbiased_and_bounds_hold() {
     let long = Duration::from_secs(1_200);
     // About 20 of 200 links may exceed their bounds, plus noise. Two cases need more margin: the

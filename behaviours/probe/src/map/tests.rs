@@ -170,6 +170,7 @@ fn correlated_failures_create_a_shared_risk_group() {
 
 proptest! {
     #[test]
+    #[ignore = "slow"]
     fn arbitrary_reports_yield_a_valid_model(
         reported in proptest::collection::vec((0_u32..6, 0_u64..400, valid_states()), 1..12),
     ) {

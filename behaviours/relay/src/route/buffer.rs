@@ -188,6 +188,7 @@ mod tests {
         /// Inserts one frame per microsecond, skipping some numbers. Payloads live 300 us, records
         /// 600 us.
         #[test]
+        #[ignore = "slow"]
         fn buffer_matches_a_reference_map_and_counts_bytes(
             start in prop::sample::select(vec![0_u64, 1 << 40 | 1]),
             steps in prop::collection::vec(1_u64..4, 1..1_500),

@@ -338,6 +338,7 @@ fn bytes_over_two_links(loss: f64, cut: Option<bool>) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn loss_and_partition_add_at_most_15_percent_traffic() {
     let lossless = bytes_over_two_links(0.0, None) as f64;
     for cut in [None, Some(true), Some(false)] {

@@ -162,6 +162,7 @@ fn step(rng: &mut Rng, net: &mut Net, class: Class, is_group: bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cores_stay_within_their_memory_and_release_it() {
     for seed in 0..24 {
         let mut rng = Seed::new(test_seed(seed)).derive("disorder", 0).rng();

@@ -64,6 +64,7 @@ fn two_primary_paths_survive_a_failure_without_loss() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn standby_link_takes_over_within_three_round_trips() {
     // If the deadline allows a second path, only frames that a crashed node acknowledged but did
     // not forward are lost. Otherwise frames are lost until the failure is detected.

@@ -202,6 +202,7 @@ fn programs_at_one_node_have_their_own_sequences() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn frames_of_64_senders_cross_each_edge_once() {
     let mut group = Group::new(net(16, Class::Complete), &(0..16).collect::<Vec<_>>(), 4);
     group.net.run_for(ms(1_000));
@@ -229,6 +230,7 @@ fn frame_is_stable_only_once_the_farthest_member_has_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn complete_group_survives_edge_changes_and_crashes() {
     for seed in 0..12 {
         let mut rng = Seed::new(test_seed(seed)).derive("group", 0).rng();

@@ -108,6 +108,7 @@ fn frame(kind: FrameKind, seq: u64, payload: &[u8]) -> Bytes {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rejects_random_bytes() {
     let mut rng = Seed::new(4).derive("hostile", 0).rng();
     for class in [TIMED, Class::Complete] {

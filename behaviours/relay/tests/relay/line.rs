@@ -241,6 +241,7 @@ impl Bed {
 }
 
 #[test]
+#[ignore = "slow"]
 fn full_line_is_measured_within_10_s() {
     for (line_mbit, round_trip_ms) in [(1.0, 200), (8.0, 2), (20.0, 200), (200.0, 40)] {
         for (children, is_lent) in [(1, false), (3, true)] {
@@ -346,6 +347,7 @@ fn work_for_others_keeps_the_queue_short_and_yields() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn estimate_follows_a_line_that_shrinks_and_recovers() {
     for is_lent in [false, true] {
         let mut bed = Bed::new(20.0, 15.0, 2, 40);

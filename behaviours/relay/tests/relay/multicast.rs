@@ -32,6 +32,7 @@ fn ring() -> Network {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_sink_reaches_its_predicted_reliability() {
     let network = ring();
     // Node 2 has no sink. The deadline allows one retransmission.

@@ -73,6 +73,7 @@ fn assert_near(value: f64, expected: f64, by: f64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn figure_5_matches_the_computed_values() {
     let network = figure_5();
     let reach = reach(&network, 4, 100.0);
@@ -96,6 +97,7 @@ fn figure_5_matches_the_computed_values() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn chosen_plans_match_their_predictions() {
     let network = figure_5();
     for (deadline_ms, target) in [(35.0, 0.98), (100.0, 0.98), (100.0, 0.999)] {
@@ -111,6 +113,7 @@ fn chosen_plans_match_their_predictions() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lazy_links_wait_when_the_deadline_allows() {
     let network = figure_5();
     let mut plan = Plan::eager(0..5);

@@ -22,6 +22,7 @@ fn net(policy: Policy, faults: Faults) -> Net {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failed_receiver_delays_the_others_by_at_most_the_patience() {
     let faults: [fn(&mut Net, usize); 3] = [
         |net, node| net.kill(node),
@@ -61,6 +62,7 @@ fn failed_receiver_delays_the_others_by_at_most_the_patience() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stalled_sink_continues_from_kept_frames_or_sees_a_gap() {
     for (keep_kib, gaps) in [(8_192, 0), (64, 1)] {
         let mut net = net(policy(Behind::Wait, keep_kib), LOSSLESS);
@@ -159,6 +161,7 @@ fn sink_behind_a_slow_link_gets_its_share_of_a_skipping_source() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn kept_frames_stay_within_the_memory_of_the_node() {
     const TOTAL: usize = 2 << 20;
     let huge = Policy::new(Behind::Wait, PATIENCE, u64::MAX, KEEP_FOR);

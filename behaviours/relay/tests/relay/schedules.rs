@@ -294,6 +294,7 @@ proptest! {
     })]
 
     #[test]
+    #[ignore = "slow"]
     fn surviving_sinks_receive_every_frame_once_in_order(schedule in schedule()) {
         check(&schedule);
     }

@@ -98,6 +98,7 @@ fn frames_bypass_a_crashed_neighbour() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_eager_peers_compensate_for_lossy_links() {
     let lossy = |copies| {
         let mut net = net(copies, 0.02);

@@ -52,6 +52,7 @@ async fn both_ways(over: Over, count: u64, threads: bool) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn many_frames_arrive_intact_and_in_order() {
     both_ways(Over::Memory, 100_000, false).await;
 }

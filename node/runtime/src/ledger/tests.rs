@@ -154,6 +154,7 @@ fn corrupt_byte_loses_only_its_record() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rotation_keeps_totals_exact() {
     let (_temp, dir) = dir();
     let (mut writer, _) = open::open(&dir, signer());

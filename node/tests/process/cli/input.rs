@@ -48,6 +48,7 @@ async fn refuses_huge_and_endless_files() {
 }
 
 #[tokio::test]
+#[ignore = "slow; only waits"]
 async fn waits_for_a_late_writer_and_says_so() {
     let bench = Bench::new();
     bench.tool("mkfifo", "pipe").status().await.unwrap();

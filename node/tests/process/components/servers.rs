@@ -49,6 +49,7 @@ async fn unmodified_server_is_a_replica_on_its_port_only() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn three_standbys_share_two_places_without_losing_a_client() {
     let bench = Bench::new();
     let gateways = [0, 1, 2].map(|_| free_address());

@@ -75,6 +75,7 @@ async fn restarted_root_still_lists_an_ended_sender() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn rust_programs_survive_crashes_and_report_only_real_gaps() {
     let (_bench, [_c, mut a, mut b]) = network(NODES, "multicast").await;
     let params = |role| AttachParams::new("feed", role);

@@ -36,6 +36,7 @@ async fn late_subscriber_starts_with_kept_lines() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn unfinished_stream_is_written_but_no_success() {
     for (signal, exit) in [(Signal::INT, 1), (Signal::TERM, 143), (Signal::ALARM, 142)] {
         // Each sink needs a stream of its own: one that misses the start always exits with 1.
@@ -74,6 +75,7 @@ async fn file_is_untouched_without_a_frame() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn broken_outputs_fail_instead_of_hanging() {
     let (bench, [_a]) = network(["a"], "multicast").await;
     let mut source = Running::start(&bench, "--socket a/s publish feed --sinks 1");

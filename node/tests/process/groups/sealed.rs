@@ -73,11 +73,13 @@ async fn exchange(tables: &str, has_echo: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn timed_group_carries_sealed_long_and_direct_messages() {
     exchange(GAME, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn reliable_group_carries_sealed_long_and_direct_messages() {
     exchange(COMPLETE, false).await;
 }

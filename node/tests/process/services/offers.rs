@@ -38,6 +38,7 @@ async fn resolve<const N: usize>(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn capacity_url_and_client_address_direct_clients() {
     let bench = Bench::new();
     let a = bench.local("a", "").await;

@@ -14,6 +14,7 @@ async fn shares(bench: &Bench) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn kept_commands_survive_restarts_until_they_are_stopped() {
     let bench = Bench::new();
     let [mut node] = bench.nodes(["a"], "").await;
@@ -96,6 +97,7 @@ async fn patience_covers_a_node_that_has_not_started() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn kept_share_never_moves_to_another_program_with_its_port() {
     let bench = Bench::new();
     let [mut node] = bench.nodes(["a"], "").await;

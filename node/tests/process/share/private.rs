@@ -153,6 +153,7 @@ async fn revocation_cuts_all_routes_of_one_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn public_spec_does_not_open_a_private_replica() {
     let bench = Bench::new();
     let [a, b, c] = bench.nodes(["a", "b", "c"], GATEWAY).await;

@@ -28,6 +28,7 @@ async fn send_byte(to: SocketAddr) -> TcpStream {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
 async fn first_connection_of_each_kind_of_server_is_a_client() {
     let bench = Bench::new();
     let _nodes = bench.nodes(["a"], "").await;

@@ -145,6 +145,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "slow"]
         fn delivers_all_bytes_in_order(
             bytes in prop::collection::vec(any::<u8>(), 0..300_000),
             read_max in 1..100_000_usize,

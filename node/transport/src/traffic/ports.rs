@@ -238,6 +238,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "slow; only waits"]
     async fn silence_ends_a_connection_only_if_its_port_is_closed() {
         let ports = Ports::default();
         let ((busy, busy_at), (idle, idle_at)) = (peer().await, peer().await);

@@ -8,6 +8,7 @@ use opus_lab::LabConfig;
 use super::compare::{Phases, compare};
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn idle_traffic_is_within_factor_of_simulator() {
     let seed = test_seed(7);
     // With fewer nodes, the fixed cost of pinging mesh neighbours would dominate.

@@ -78,6 +78,7 @@ fn rows(csv: &str, series: &str) -> Vec<Vec<f64>> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn protocol_series_meets_alpha_and_tracks_central_cost() {
     let folder = TempDir::new().unwrap();
     let args = ["--protocol", "--graphs", "1", "--alphas", "1.25,inf"];

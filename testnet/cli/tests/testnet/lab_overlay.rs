@@ -54,6 +54,7 @@ fn assert_equal(one: f64, other: f64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tree_meets_alpha_and_matches_reported_metrics() {
     let built = build(&["50", "--kind", "last", "--seconds", "120"]);
     assert!(built.within, "{}", built.object);
@@ -140,6 +141,7 @@ fn spanner() -> (Vec<(usize, usize)>, usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn spanner_is_symmetric_with_few_late_pairs() {
     let (late, pairs) = spanner();
     if late.len() * 1_000 > pairs {

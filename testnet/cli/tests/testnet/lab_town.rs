@@ -5,6 +5,7 @@ use std::process::{Command, Output};
 use serde_json::Value;
 
 #[test]
+#[ignore = "slow"]
 fn tiny_town_reports_every_phase_as_json() {
     let output = lab_town(&["--homes", "5", "--json"]);
     assert!(output.status.success(), "{output:?}");

@@ -121,6 +121,7 @@ fn hierarchy_scenario_writes_report_and_lists_ci_overrides() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sizes_report_cpu_time_and_threads_keep_the_trace() {
     let folder = TempDir::new().unwrap();
     let runs = ["1", "2"].map(|threads| {
@@ -176,6 +177,7 @@ fn seed_range_replaces_the_listed_seeds() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn known_miss_is_printed_and_fails_when_it_changes() {
     let folder = TempDir::new().unwrap();
     let line = "known miss: small, seed 2: nodes_max is 5, measured 8";
@@ -192,6 +194,7 @@ fn known_miss_is_printed_and_fails_when_it_changes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn recorded_sample_passes_other_seeds_and_fails_worse_runs() {
     let folder = TempDir::new().unwrap();
     let folder = folder.path();

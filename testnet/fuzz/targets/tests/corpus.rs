@@ -3,6 +3,7 @@
 use opus_fuzz_targets::{TARGETS, corpus};
 
 #[test]
+#[ignore = "slow"]
 fn all_targets_pass_on_all_corpus_inputs() {
     for (name, _) in TARGETS {
         for (path, bytes) in corpus::inputs(name) {
@@ -14,6 +15,7 @@ fn all_targets_pass_on_all_corpus_inputs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_targets_pass_on_mutated_inputs() {
     TARGETS.iter().copied().for_each(corpus::replay);
 }

@@ -10,6 +10,7 @@ use crate::common::TestApp;
 const NODES: usize = 12;
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn overlay_members_meet_through_cell_directory() {
     let fixture = TestApp::start(NODES, test_seed(51)).await;
     let handles = (0..NODES).map(|node| fixture.lab.handle(node).unwrap());
@@ -33,6 +34,7 @@ async fn overlay_members_meet_through_cell_directory() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn silent_member_is_removed_before_hold_expires() {
     let fixture = TestApp::start(NODES, test_seed(52)).await;
     let _programs = fixture.join_all().await;

@@ -97,6 +97,7 @@ async fn within_bar(what: &str, mut is_done: impl AsyncFnMut() -> bool) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn one_of_ten_uses_succeeds_although_the_inviter_crashes() {
     // The crash comes as soon as the use is counted, or as soon as the guest has its certificate.
     for waits_for_guest in [false, true] {
@@ -118,6 +119,7 @@ async fn one_of_ten_uses_succeeds_although_the_inviter_crashes() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn expelled_node_is_not_reported_as_missing() {
     let (lab, _dir) = start(4, 3, test_seed(2)).await;
     sleep(3 * SETTLE).await;

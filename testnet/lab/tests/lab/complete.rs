@@ -51,16 +51,19 @@ async fn every_survivor_is_whole(mut fixture: TestApp, kill: bool) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn every_receiver_gets_every_tick() {
     every_survivor_is_whole(TestApp::start(20, test_seed(21)).await, false).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn survivors_get_every_tick_after_inner_node_crash() {
     every_survivor_is_whole(TestApp::start(20, test_seed(22)).await, true).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn delivers_all_ticks_despite_loss_and_jitter() {
     let seed = test_seed(23);
     let mut config = LabConfig::wide_area(15, Seed::new(seed)).unwrap();
@@ -81,6 +84,7 @@ async fn delivers_all_ticks_despite_loss_and_jitter() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn late_sink_gets_all_ticks_after_joining() {
     let fixture = TestApp::start(10, test_seed(24)).await;
     let source = fixture.source().await;

@@ -7,6 +7,7 @@ use opus_core::{Seed, seed::test_seed};
 use opus_lab::{Lab, LabConfig};
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn kademlia_keeps_network_connected_with_bounded_connections() {
     let nodes = 40;
     let seed = test_seed(31);

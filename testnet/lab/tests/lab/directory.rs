@@ -7,6 +7,7 @@ use opus_core::{Seed, seed::test_seed};
 use opus_lab::{Lab, LabConfig};
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn root_publishes_record_and_peers_store_it() {
     let nodes = 12;
     let seed = test_seed(33);

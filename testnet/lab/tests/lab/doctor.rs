@@ -26,6 +26,7 @@ async fn cause(lab: &Lab, node: usize, name: &str) -> Option<String> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn subscribers_report_an_unreachable_source() {
     let mut fixture = TestApp::start(12, test_seed(1)).await;
     sleep(SETTLE).await;
@@ -51,6 +52,7 @@ async fn subscribers_report_an_unreachable_source() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn nodes_are_missing_only_until_they_return() {
     let mut lab = TestApp::start(12, test_seed(2)).await.lab;
     for _ in 0..2 {

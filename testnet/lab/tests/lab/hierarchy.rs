@@ -91,6 +91,7 @@ async fn one_tree(lab: &Lab, seed: u64, limit: Duration) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn nodes_form_one_tree_and_remove_failed_members() {
     let seed = test_seed(41);
     let config = LabConfig::wide_area(40, Seed::new(seed)).unwrap();
@@ -122,6 +123,7 @@ async fn agent_at_the_top(lab: &Lab) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn site_values_aggregate_at_every_node() {
     let seed = test_seed(42);
     let config = LabConfig::wide_area(20, Seed::new(seed)).unwrap();

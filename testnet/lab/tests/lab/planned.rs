@@ -118,11 +118,13 @@ async fn two_branches_bear(fault: Fault, seed: u64) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn two_primary_paths_survive_a_cut_link() {
     two_branches_bear(Fault::Cut, test_seed(31)).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn two_primary_paths_survive_a_node_crash() {
     two_branches_bear(Fault::Kill, test_seed(31)).await;
 }

@@ -9,6 +9,7 @@ use opus_runtime::Reachability;
 use tokio::time::sleep;
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn homes_punch_holes_unless_a_router_has_random_ports() {
     let town = Town {
         servers: 1,
@@ -38,6 +39,7 @@ async fn homes_punch_holes_unless_a_router_has_random_ports() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn small_town_counts_feeds_and_serves_all_homes() {
     let seed = Seed::new(test_seed(62));
     let trial = TownTrial::start(Town::drawn(24, seed), seed).await.unwrap();

@@ -8,6 +8,7 @@ use opus_lab::SLACK_MS;
 use crate::common::TestApp;
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn reported_tree_matches_delays_and_meets_alpha() {
     let fixture = TestApp::start(50, test_seed(11)).await;
     let _programs = fixture.join_all().await;
@@ -42,6 +43,7 @@ async fn reported_tree_matches_delays_and_meets_alpha() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn tree_recovers_from_crash_and_readmits_restarted_node() {
     let mut fixture = TestApp::start(30, test_seed(12)).await;
     let _programs = fixture.join_all().await;

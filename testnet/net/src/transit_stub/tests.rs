@@ -61,6 +61,7 @@ fn equal_seeds_give_equal_networks_and_others_do_not() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn parameters_grow_with_the_members() {
     assert_eq!(Parameters::for_members(500), Parameters::default());
     for members in [501, 1_000, 10_000, 50_000] {

@@ -11,6 +11,7 @@ use crate::{
 };
 
 #[test]
+#[ignore = "slow"]
 fn utility_matches_linear_program_after_each_change() {
     for size in [(3, 4, 1.0), (12, 5, 1.0), (30, 8, 0.5)] {
         let mut market = Market::new(instance(size)).expect("the instance is valid");

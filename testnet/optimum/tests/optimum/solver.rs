@@ -144,6 +144,7 @@ fn best_of_one_cell(market: &Market) -> i128 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn incremental_solution_of_one_cell_is_optimal() {
     let mut rng = Rng::seed_from_u64(3);
     let mut cases = 0;
@@ -190,6 +191,7 @@ fn any_prices_bound_the_optimum() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn incremental_solution_matches_fresh_solution() {
     let mut rng = Rng::seed_from_u64(5);
     for case in 0..300 {

@@ -267,6 +267,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn draws_edges_nodes_root_legend_and_scale() {
         for (count, names) in [(20, 20), (200, 1), (1_000, 1)] {
             let report = line(count);

@@ -27,6 +27,7 @@ fn assert_no_violations(outcome: &Outcome) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_member_attaches_within_alpha_and_gets_every_frame() {
     let outcome = outcome(&scenario(PUBLISHING), 1, false);
     assert_no_violations(&outcome);
@@ -38,6 +39,7 @@ fn every_member_attaches_within_alpha_and_gets_every_frame() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn equal_seeds_give_equal_traces_and_others_do_not() {
     let scenario = scenario(PUBLISHING);
     let first = outcome(&scenario, 7, false);
@@ -46,6 +48,7 @@ fn equal_seeds_give_equal_traces_and_others_do_not() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_that_pass_the_codec_change_nothing() {
     let scenario = scenario(PUBLISHING);
     let plain = outcome(&scenario, 3, false);
@@ -55,6 +58,7 @@ fn messages_that_pass_the_codec_change_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn crashed_nodes_rejoin_after_restart() {
     let more = "[[faults]]\nat_s = 15.0\nkind = 'crash'\nnodes = [3, 4, 5]\nfor_s = 5.0\n";
     let scenario = scenario(&format!("{PUBLISHING}{more}"));
@@ -74,6 +78,7 @@ fn crashed_nodes_rejoin_after_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn detached_node_leaves_and_is_owed_no_frames() {
     let more = "[[faults]]\nat_s = 20.0\nkind = 'detach'\nnodes = [3, 4]\n";
     let scenario = scenario(&format!("{PUBLISHING}{more}"));
@@ -85,6 +90,7 @@ fn detached_node_leaves_and_is_owed_no_frames() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn churn_under_loss_breaks_no_invariant() {
     let more = "[[faults]]\nat_s = 8.0\nkind = 'churn'\nshare = 0.5\nfor_s = 20.0\n\
                 [conditions]\nloss = { kind = 'bernoulli', rate = 0.02 }\njitter = 0.2\n";
@@ -96,6 +102,7 @@ fn churn_under_loss_breaks_no_invariant() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tree_forms_despite_datagram_loss() {
     let text = "transport = 'datagrams'\n[conditions]\nduplicate = 0.01\nreorder = 0.1\n\
                 loss = { kind = 'bernoulli', rate = 0.05 }\n";

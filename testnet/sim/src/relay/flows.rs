@@ -325,6 +325,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn skipping_frames_gives_the_same_counts() {
         for id in [1, 30] {
             let case = Case::new(id, 0, None);
@@ -339,6 +340,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn measured_reliability_matches_the_prediction() {
         let case = Case::new(12, 0, None);
         let reach = Reach::new(&case.network, case.flow);

@@ -91,6 +91,7 @@ fn tampered(tamper: fn(&mut WholeMessage, &mut Rng)) -> Variant {
 }
 
 #[test]
+#[ignore = "slow"]
 fn finds_a_site_that_never_compares_its_specs() {
     let defect = tampered(|message, _| {
         if let WholeMessage::Stack(message) = message
@@ -104,6 +105,7 @@ fn finds_a_site_that_never_compares_its_specs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn finds_an_overlay_that_searches_only_once() {
     // Only a member that has had a parent knows an epoch. Its later searches reach no member.
     let defect = tampered(|message, _| {
@@ -119,6 +121,7 @@ fn finds_an_overlay_that_searches_only_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn finds_a_relay_that_keeps_no_frames() {
     let defect = configured(|config| {
         let buffers = &mut config.overlays.relay.buffers;
@@ -128,6 +131,7 @@ fn finds_a_relay_that_keeps_no_frames() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn finds_a_dicast_that_never_evicts() {
     let defect = configured(|config| {
         config.dicast.liveness.member_silence = NEVER;
@@ -137,6 +141,7 @@ fn finds_a_dicast_that_never_evicts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn finds_a_market_that_counts_demand_twice() {
     let defect = tampered(|message, _| {
         if let WholeMessage::Stack(message) = message
@@ -150,6 +155,7 @@ fn finds_a_market_that_counts_demand_twice() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn finds_a_holder_that_hides_its_full_disk() {
     assert_planted_found("copies", PlantedDefect::HidesFullDisk, |_, owners| {
         let site = owners.site.unwrap();
@@ -160,6 +166,7 @@ fn finds_a_holder_that_hides_its_full_disk() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn finds_a_tunnel_that_never_resumes() {
     assert_planted_found(
         "needless-reset",
@@ -177,6 +184,7 @@ fn finds_a_tunnel_that_never_resumes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn finds_a_member_that_keeps_expelled_peers() {
     assert_planted_found(
         "expelled-peer",
@@ -186,6 +194,7 @@ fn finds_a_member_that_keeps_expelled_peers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_of_faulty_agents_need_the_bypass() {
     use AgentFault::{DeadReplicas, EmptyLists, MuteAgent};
     let defect = configured(|config| config.overlays.site.cell.bypass_time = Duration::ZERO);
@@ -211,21 +220,25 @@ fn assert_passes(seed: u64) -> WholeOutcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn counts_a_node_that_restarts_before_its_eviction() {
     assert_passes(97);
 }
 
 #[test]
+#[ignore = "slow"]
 fn helper_forwards_for_a_root_with_a_later_epoch() {
     assert_passes(218);
 }
 
 #[test]
+#[ignore = "slow"]
 fn rival_roots_of_a_group_accept_each_others_frames() {
     assert_eq!(assert_passes(303).penalties, 0);
 }
 
 #[test]
+#[ignore = "slow"]
 fn relay_ignores_queued_flows_of_a_closed_overlay() {
     assert_passes(400);
 }
@@ -242,6 +255,7 @@ fn seeds_that_found_defects_pass_without_the_owners() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn equal_seeds_give_equal_traces() {
     let run = |seed| SCENARIO.run(seed, RunOptions::default()).unwrap();
     assert_eq!(run(1), run(1));

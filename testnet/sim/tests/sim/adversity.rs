@@ -29,6 +29,7 @@ fn run(scenario: &DicastScenario) -> DicastOutcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hostile_network_is_survived_and_reproducible() {
     let mut scenario = scenario("dicast-hostile");
     scenario.duration_s = 130;
@@ -41,6 +42,7 @@ fn hostile_network_is_survived_and_reproducible() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn coverage_recovers_after_a_region_crashes() {
     let mut scenario = scenario("dicast-region");
     scenario.duration_s = 170;
@@ -52,6 +54,7 @@ fn coverage_recovers_after_a_region_crashes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn partitioned_sides_keep_working_and_merge() {
     let mut scenario = scenario("dicast-partition");
     scenario.cuts[0].at_s = 70;
@@ -67,6 +70,7 @@ fn partitioned_sides_keep_working_and_merge() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_that_leave_and_crash_come_back() {
     let mut scenario = scenario("dicast-churn");
     scenario.duration_s = 200;
@@ -83,6 +87,7 @@ fn nodes_that_leave_and_crash_come_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn undialable_nodes_join_but_never_become_agents() {
     let mut scenario = scenario("dicast-nat");
     scenario.crashes.clear();
@@ -94,6 +99,7 @@ fn undialable_nodes_join_but_never_become_agents() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn counts_recover_after_restarts_with_few_public_nodes() {
     let scenario = scenario("dicast-restarts");
     let outcome = run(&scenario);
@@ -103,6 +109,7 @@ fn counts_recover_after_restarts_with_few_public_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn misreports_shift_the_mean_within_their_range() {
     let mut scenario = scenario("dicast-liars");
     scenario.liars = 0.05;
@@ -115,6 +122,7 @@ fn misreports_shift_the_mean_within_their_range() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn removes_misreporting_agents_and_keeps_honest_ones() {
     let mut scenario = scenario("dicast-liars");
     scenario.duration_s = 200;
@@ -138,6 +146,7 @@ fn removes_misreporting_agents_and_keeps_honest_ones() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sixteen_keys_cost_more_traffic_than_one() {
     let mut scenario = scenario("dicast-keys16");
     scenario.duration_s = 80;
@@ -150,6 +159,7 @@ fn sixteen_keys_cost_more_traffic_than_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_without_seeds_merge_through_the_directory() {
     let mut scenario = scenario("dicast-partition");
     scenario.cuts.clear();

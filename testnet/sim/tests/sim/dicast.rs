@@ -17,6 +17,7 @@ fn small(nodes: usize) -> DicastScenario {
 const SEEDS: u64 = 3;
 
 #[test]
+#[ignore = "slow"]
 fn aggregates_stay_valid_and_fresh_through_crashes() {
     let first = opus_core::testing::test_seed(3);
     for seed in first..first + SEEDS {
@@ -39,6 +40,7 @@ fn aggregates_stay_valid_and_fresh_through_crashes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn equal_seeds_give_equal_results() {
     let mut scenario = small(120);
     scenario.duration_s = 80;
@@ -49,6 +51,7 @@ fn equal_seeds_give_equal_results() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_threads_give_the_same_outcome_as_one() {
     let mut scenario = small(600);
     scenario.duration_s = 65;

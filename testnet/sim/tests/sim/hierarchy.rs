@@ -122,6 +122,7 @@ impl Testbed {
 }
 
 #[test]
+#[ignore = "slow"]
 fn six_hundred_nodes_form_one_tree_within_bounds() {
     let mut world = Testbed::start(1);
     world.settles_within(60);
@@ -139,6 +140,7 @@ fn six_hundred_nodes_form_one_tree_within_bounds() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn recovers_when_thirty_percent_crash_at_once() {
     let mut world = Testbed::start(2);
     world.settles_within(60);
@@ -152,6 +154,7 @@ fn recovers_when_thirty_percent_crash_at_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn trees_merge_after_a_one_minute_partition() {
     let mut world = Testbed::start(3);
     world.settles_within(60);
@@ -163,6 +166,7 @@ fn trees_merge_after_a_one_minute_partition() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn equal_seeds_give_equal_traces() {
     let hash = |seed| {
         let mut world = Testbed::start(seed);

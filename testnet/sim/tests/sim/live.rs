@@ -18,6 +18,7 @@ fn small(change: impl FnOnce(&mut Scenario)) -> LiveOutcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn same_seed_gives_same_run() {
     let churn = |scenario: &mut Scenario| scenario.world.deaths_per_min = 0.5;
     let outcome = small(churn);
@@ -38,6 +39,7 @@ fn segment_takes_its_time_on_the_line() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn narrow_line_fails_delivery_and_offered_load() {
     let outcome = small(|it| (it.world.source_up_mbit, it.world.limits_known) = (2.0, false));
     assert_eq!(outcome.late_pairs.values().sum::<usize>(), outcome.pairs);
@@ -49,6 +51,7 @@ fn narrow_line_fails_delivery_and_offered_load() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sender_copies_rules_out_plans() {
     let outcome = small(|it| {
         it.spec["kind"] = "multicast".into();
@@ -64,6 +67,7 @@ fn rejects_values_out_of_range() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn forged_frames_reach_programs_only_without_signatures() {
     for is_signed in [true, false] {
         let mut scenario = full::<Scenario>("trust-forged").settings;

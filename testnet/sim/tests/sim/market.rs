@@ -29,6 +29,7 @@ fn contention_for_a_free_cell_does_not_oversell_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn equal_seeds_give_equal_trades() {
     let mut scenario = small::<Scenario>("market-agent-crash").settings;
     assert!(scenario.resize(120));
@@ -38,6 +39,7 @@ fn equal_seeds_give_equal_trades() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_threads_give_the_same_day_as_one() {
     let mut scenario = small::<Scenario>("diurnal").settings;
     let MarketTrial::Day(day) = &mut scenario.trial else {

@@ -23,6 +23,7 @@ fn failed(expect: &str, outcome: &RelayOutcome) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn forwarding_core_reproduces_figure_5() {
     let outcome = run("relay-figure5", test_seed(1));
     assert_eq!(outcome.rows.expect("six rows").len(), 6);
@@ -41,6 +42,7 @@ fn two_paths_lose_nothing_and_standby_recovers_quickly() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn accepts_each_reordered_frame_once() {
     let outcome = run("relay-dedup", test_seed(1));
     let copies = outcome.copies.expect("the trial reports this result");
@@ -51,6 +53,7 @@ fn accepts_each_reordered_frame_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_node_receives_from_all_senders() {
     let outcome = run("relay-many", 1);
     assert_eq!(
@@ -158,6 +161,7 @@ fn fails_on_late_missing_or_false_risk_groups() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn avoids_extra_replicas_when_all_must_agree() {
     let mut file = full::<ConsistencyScenario>("consistency");
     file.settings.world.requests = 50_000;

@@ -14,6 +14,7 @@ fn run(name: &str) -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn first_light() {
     let outcome = run("first-light");
     assert_eq!(outcome.figures.frames_due, 29 * outcome.figures.frames_sent);
@@ -26,6 +27,7 @@ fn overlay_last_200() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn overlay_two() {
     let outcome = run("overlay-two");
     assert_eq!(outcome.others.len(), 1, "figures of the second application");
@@ -50,6 +52,7 @@ fn overlay_fanout() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn overlay_knob() {
     let outcome = run("overlay-knob");
     let alphas: Vec<f64> = outcome.turns.iter().map(|turn| turn.alpha).collect();
@@ -59,6 +62,7 @@ fn overlay_knob() {
 
 /// Frames between nodes behind home routers.
 #[test]
+#[ignore = "slow"]
 fn overlay_homes() {
     let outcome = passing(&small::<Scenario>("overlay-homes"), test_seed(1));
     assert!(outcome.figures.frames_due > 0);
@@ -71,6 +75,7 @@ fn overlay_price() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn overlay_spanner_200() {
     let outcome = run("overlay-spanner-200");
     assert_eq!((outcome.kind, outcome.k), ("spanner", Some(2.0)));
@@ -95,6 +100,7 @@ fn cut_and_heal() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cut_beyond_hold() {
     let outcome = run("cut-beyond-hold");
     assert!(

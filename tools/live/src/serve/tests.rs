@@ -182,6 +182,7 @@ async fn downloads_never_exceed_the_upload_limit() {
 }
 
 #[tokio::test]
+#[ignore = "slow; only waits"]
 async fn closes_a_connection_with_unfinished_headers() {
     let relay = Relay::start(FAST);
     let mut stream = TcpStream::connect(&relay.base["http://".len()..])

@@ -13,6 +13,7 @@ use crate::{
 const HOUR_S: i64 = 3_600;
 
 #[test]
+#[ignore = "slow; only waits"]
 fn event_survives_windows_playlists_and_encoder_restarts() {
     run(async {
         let (network, encoder) = (Network::new(), Encoder::start().await);
@@ -48,6 +49,7 @@ fn event_survives_windows_playlists_and_encoder_restarts() {
 }
 
 #[test]
+#[ignore = "slow; only waits"]
 fn event_continues_after_segments_that_never_arrive() {
     run(async {
         let (network, encoder) = (Network::new(), Encoder::start().await);

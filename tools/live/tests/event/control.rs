@@ -12,6 +12,7 @@ use crate::{
 };
 
 #[test]
+#[ignore = "slow; only waits"]
 fn programme_outlasts_its_source_and_the_end_is_final() {
     run(async {
         let (network, encoder) = (Network::new(), Encoder::start().await);

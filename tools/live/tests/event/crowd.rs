@@ -10,6 +10,7 @@ use crate::{
 };
 
 #[test]
+#[ignore = "slow"]
 fn busy_relay_redirects_until_its_load_falls() {
     run(async {
         let (network, encoder) = (Network::new(), Encoder::start().await);

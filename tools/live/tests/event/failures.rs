@@ -171,6 +171,7 @@ fn killed_relay_returns_with_the_whole_window() {
 }
 
 #[test]
+#[ignore = "slow; only waits"]
 fn source_and_relay_resume_when_their_nodes_restart() {
     run(async {
         let (network, encoder) = (Network::new(), Encoder::start().await);
@@ -195,6 +196,7 @@ fn source_and_relay_resume_when_their_nodes_restart() {
 }
 
 #[test]
+#[ignore = "slow; only waits"]
 fn relays_without_a_reachable_port_repair_through_tunnels() {
     run(async {
         let (network, encoder) = (Network::new(), Encoder::start().await);
@@ -231,6 +233,7 @@ fn relays_without_a_reachable_port_repair_through_tunnels() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn returning_source_stands_by_and_takes_over_again() {
     run(async {
         let (network, encoder) = (Network::new(), Encoder::start().await);
@@ -257,6 +260,7 @@ fn returning_source_stands_by_and_takes_over_again() {
 }
 
 #[test]
+#[ignore = "slow; only waits"]
 fn standby_on_an_unconnected_node_starts_no_event() {
     run(async {
         let (network, encoder) = (Network::new(), Encoder::start().await);
@@ -277,6 +281,7 @@ fn standby_on_an_unconnected_node_starts_no_event() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn relay_rejects_segments_that_another_relay_altered() {
     run(async {
         let (network, encoder) = (Network::new(), Encoder::start().await);

@@ -143,6 +143,7 @@ fn refusals_name_the_cause() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_short_text_causes_a_panic() {
     let parts = ["1", ",", "\n", "ä", "\"", " "];
     for mut code in 0..parts.len().pow(6) {

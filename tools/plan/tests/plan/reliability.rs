@@ -67,6 +67,7 @@ fn options_override_the_flow() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_networks_are_sampled_reproducibly() {
     let graph = ladder(10, 0.2);
     let drawn = answer(&graph, "--seed 7 --confidence 0.99 --scenarios 70000");

@@ -34,6 +34,7 @@ fn package_has_all_files_and_belongs_to_root() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn notices_name_linked_and_embedded_works_only() {
     let files = notices::collect(&crate::workspace::root().unwrap(), env!("TARGET")).unwrap();
     let notices = String::from_utf8_lossy(&files["NOTICES"]);

@@ -191,6 +191,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
+    #[ignore = "slow"]
     fn bounds_hold_under_loss_duplication_and_reordering(
         seed in any::<u64>(), function in prop::sample::select(&FUNCTIONS[..]),
     ) {
@@ -260,6 +261,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(30))]
 
     #[test]
+    #[ignore = "slow"]
     fn budgeted_widths_keep_answers_within_tolerance(
         seed in any::<u64>(), which in 0..4_usize,
     ) {

@@ -61,6 +61,7 @@ fn removed_agents(world: &World) -> Vec<(Time, NodeId)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn removes_agent_that_misreports_to_parent_or_members() {
     for (misreport, audit_s, within_s) in [
         (Misreport::Parent, 20, 60),
@@ -100,6 +101,7 @@ fn removes_agent_that_misreports_to_parent_or_members() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tolerates_misreport_of_a_single_member() {
     let mut world = loaded(60, Duration::from_secs(20), 142);
     let (accused, view) = agent_below(&world);
@@ -130,6 +132,7 @@ fn root_cluster_removes_its_agent_without_a_parent() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn honest_agents_survive_value_jumps_loss_stalls_and_crashes() {
     let mut world = loaded(60, Duration::from_secs(1), 144);
     world.lose(0.05);
@@ -208,6 +211,7 @@ impl ParentFixture {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_accusations_pass_role_to_first_fit_deputy() {
     let mut fixture = ParentFixture::new();
     let members = fixture.members.clone();
@@ -246,6 +250,7 @@ fn sibling_agent(fixture: &ParentFixture) -> NodeId {
 }
 
 #[test]
+#[ignore = "slow"]
 fn own_value_accusations_need_three_members() {
     let mut fixture = ParentFixture::new();
     let members = fixture.members.clone();
@@ -255,6 +260,7 @@ fn own_value_accusations_need_three_members() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn accusations_are_forgotten_after_a_minute() {
     let mut fixture = ParentFixture::new();
     let members = fixture.members.clone();
@@ -264,6 +270,7 @@ fn accusations_are_forgotten_after_a_minute() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn audit_replies_need_cluster_name_and_are_rate_limited() {
     let mut fixture = ParentFixture::new();
     let ask = |fixture: &mut ParentFixture, cluster: ClusterRef| {

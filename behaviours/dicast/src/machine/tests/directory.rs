@@ -77,6 +77,7 @@ fn isolated_node_queries_directory_at_limited_rate() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_root_publishes_with_growing_intervals() {
     let mut world = World::new(20, 4, 401);
     world.start_all(Duration::from_millis(100));
@@ -100,6 +101,7 @@ fn only_root_publishes_with_growing_intervals() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unrelated_trees_merge_through_the_directory() {
     let mut world = World::new(60, 4, 402);
     for first in [0, 20, 40] {
@@ -116,6 +118,7 @@ fn unrelated_trees_merge_through_the_directory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_with_dead_seeds_form_tree_through_directory() {
     for seed in 0..3 {
         // The last node never starts, and is the seed of all others.

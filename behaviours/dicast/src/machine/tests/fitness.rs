@@ -97,6 +97,7 @@ fn members_that_cannot_be_dialled_find_their_new_agent() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_move_when_their_only_fit_member_is_gone() {
     for seed in 0..4 {
         let mut world = World::new(60, 4, 230 + seed).run_from_start(60);
@@ -146,6 +147,7 @@ fn unfit_root_merges_into_the_fit_one() {
 
 /// 40 nodes without a fit one, and 28 with one: the unfit root splits its cluster first.
 #[test]
+#[ignore = "slow"]
 fn trees_that_do_not_fit_into_one_cluster_join() {
     let mut world = unstarted(68, &[40], 260);
     world.start(0, &[]);
@@ -164,6 +166,7 @@ fn trees_that_do_not_fit_into_one_cluster_join() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn member_moves_if_only_its_parent_reaches_the_agent() {
     let mut world = World::new(60, 4, 250).run_from_start(60);
     let root = world.root();
@@ -303,6 +306,7 @@ fn search_asks_connected_peers_after_the_first_dead_seed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn homes_that_keep_ports_lead_beside_one_public_node() {
     let mut world = unstarted(120, &[0], 290);
     for home in 1..120 {

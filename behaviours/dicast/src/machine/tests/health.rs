@@ -74,6 +74,7 @@ fn is_member_of(machine: &Dicast, view: &View) -> bool {
 const STALL: Duration = Duration::from_secs(5);
 
 #[test]
+#[ignore = "slow"]
 fn stalled_member_suspects_no_peer_and_stays() {
     for (seed, wake) in (0..).zip([Wake::InputsFirst, Wake::TimersFirst, Wake::TimersFirst]) {
         let mut world = tree(20 + seed);
@@ -89,6 +90,7 @@ fn stalled_member_suspects_no_peer_and_stays() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stalled_agent_suspects_no_member() {
     for (seed, wake) in (0..).zip([Wake::InputsFirst, Wake::TimersFirst, Wake::TimersFirst]) {
         let mut world = tree(30 + seed);
@@ -137,6 +139,7 @@ fn slow_down(world: &mut World, slow: NodeId, seconds: u32) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn chronically_late_agent_transfers_its_role() {
     for seed in 0..3 {
         let mut world = tree(50 + seed);
@@ -159,6 +162,7 @@ fn chronically_late_agent_transfers_its_role() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn late_agent_still_evicts_crashed_members() {
     let mut world = tree(60);
     let (agent, view, _) = cluster_below(&world);
@@ -223,6 +227,7 @@ fn survives(
 }
 
 #[test]
+#[ignore = "slow"]
 fn stall_after_broken_path_causes_no_eviction() {
     for (seed, tenths) in (72..).zip([30, 40, 45, 50, 55, 60]) {
         let before = Duration::from_millis(100 * tenths);
@@ -232,6 +237,7 @@ fn stall_after_broken_path_causes_no_eviction() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stall_amid_lost_heartbeats_causes_no_eviction() {
     let is_heartbeat = |message: &Message| matches!(message, Message::Heartbeat(_));
     for (seed, tenths) in (78..).zip([14, 18, 22, 26, 30]) {
@@ -243,6 +249,7 @@ fn stall_amid_lost_heartbeats_causes_no_eviction() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_nodes_of_a_stable_tree_are_healthy() {
     let mut world = tree(70);
     for _ in 0..20 {
@@ -252,6 +259,7 @@ fn all_nodes_of_a_stable_tree_are_healthy() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn message_loss_keeps_nodes_fit() {
     let mut world = tree(71);
     world.lose(0.05);

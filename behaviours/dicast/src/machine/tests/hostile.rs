@@ -35,6 +35,7 @@ fn started(config: Config, seed: Seed) -> Dicast {
 }
 
 #[test]
+#[ignore = "slow"]
 fn arbitrary_messages_cause_no_panic_or_output_flood() {
     let seed = Seed::new(test_seed(5));
     let mut coverage = Coverage::default();

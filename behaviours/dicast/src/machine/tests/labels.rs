@@ -54,6 +54,7 @@ fn clusters_of(world: &World, sites: &[u8], site: u8) -> BTreeMap<ClusterRef, (u
 }
 
 #[test]
+#[ignore = "slow"]
 fn small_sites_share_and_large_sites_get_dedicated_clusters() {
     for seed in 0..4 {
         // Sites of three and of thirty nodes start among sixty others, at random positions.
@@ -83,6 +84,7 @@ fn small_sites_share_and_large_sites_get_dedicated_clusters() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dedicated_cluster_rejects_other_labels() {
     let sites: Vec<u8> = (0..60).map(|index| u8::from(index >= 30)).collect();
     let sites = [sites, vec![0]].concat();

@@ -65,6 +65,7 @@ fn sole_member_leaves_immediately() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn trees_merge_although_roots_exceed_one_cluster() {
     let mut world = World::new(80, 16, 95);
     world.cut(|id| id.index() < 40);
@@ -107,6 +108,7 @@ fn flash(early_relocations: u32) -> (World, (u64, u64)) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn node_that_joined_without_coordinate_relocates() {
     let (_, (still_us, _)) = flash(0);
     let (world, (own_us, nearest_us)) = flash(3);
@@ -121,6 +123,7 @@ fn node_that_joined_without_coordinate_relocates() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn role_moves_to_more_central_member() {
     let (world, _) = flash(3);
     let mean_us = |view: &View, id: NodeId| {

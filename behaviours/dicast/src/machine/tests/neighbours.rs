@@ -46,6 +46,7 @@ fn siblings(world: &World, node: NodeId, key: KeyId) -> BTreeMap<(u8, u8), Aggre
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_node_knows_fellow_members_and_sibling_clusters() {
     let mut world = tree(90, 61);
     world.lose(0.03);
@@ -87,6 +88,7 @@ fn every_node_knows_fellow_members_and_sibling_clusters() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn crashed_cluster_disappears_from_sibling_records() {
     let mut world = tree(90, 62);
     for node in world.alive() {

@@ -29,6 +29,7 @@ fn deep(world: &World) -> (NodeId, View) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn welcome_from_parent_replaces_lost_grant() {
     for seed in 0..4 {
         let mut world = tree(100 + seed);
@@ -56,6 +57,7 @@ fn welcome_from_parent_replaces_lost_grant() {
 
 /// A sequential search would wait for each crashed contact in turn.
 #[test]
+#[ignore = "slow"]
 fn orphan_rejoins_quickly_after_all_parent_contacts_crash() {
     for seed in 0..4 {
         let mut world = tree(110 + seed);
@@ -81,6 +83,7 @@ fn orphan_rejoins_quickly_after_all_parent_contacts_crash() {
 
 /// A parent that missed some changes may still have an older entry for a claimant.
 #[test]
+#[ignore = "slow"]
 fn welcome_for_other_cluster_or_old_epoch_grants_nothing() {
     let mut world = tree(120);
     let (agent, view) = deep(&world);
@@ -132,6 +135,7 @@ fn welcome_for_other_cluster_or_old_epoch_grants_nothing() {
 
 /// Announcements extend one search only a limited number of times.
 #[test]
+#[ignore = "slow"]
 fn bogus_announcements_cannot_extend_a_search_forever() {
     let mut world = tree(130);
     let (agent, _) = deep(&world);

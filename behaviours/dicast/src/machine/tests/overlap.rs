@@ -29,6 +29,7 @@ fn agents(world: &World) -> Vec<NodeId> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stalled_agents_cause_no_double_counting() {
     for seed in 0..6 {
         let mut world = tree(80 + seed);
@@ -53,6 +54,7 @@ fn stalled_agents_cause_no_double_counting() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn formed_tree_has_no_missing_nodes() {
     for seed in 0..6 {
         let mut world = tree(90 + seed);

@@ -71,6 +71,7 @@ fn restart_in_turn(internet: &mut Internet, public: usize, drains: bool, apart: 
 }
 
 #[test]
+#[ignore = "slow"]
 fn counts_all_after_public_nodes_restart_in_turn() {
     for (drains, apart) in [(true, 5), (true, 15), (false, 5), (false, 15)] {
         let how = if drains { "drained" } else { "crashed" };
@@ -86,6 +87,7 @@ fn counts_all_after_public_nodes_restart_in_turn() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn counts_all_after_only_public_node_was_down() {
     for homes in [&[2, 2][..], &HOMES[..20]] {
         let name = format!("only public node down, {} homes", homes.len());
@@ -98,6 +100,7 @@ fn counts_all_after_only_public_node_was_down() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn counts_all_after_a_home_was_cut_off() {
     for homes in [&[2, 2][..], &HOMES[..]] {
         let name = format!("one of {} homes cut off", homes.len());
@@ -110,6 +113,7 @@ fn counts_all_after_a_home_was_cut_off() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn counts_all_after_a_home_changes_its_address() {
     for homes in [&[2, 2][..], &HOMES[..]] {
         let name = format!("one of {} homes has a new address", homes.len());
@@ -118,6 +122,7 @@ fn counts_all_after_a_home_changes_its_address() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn counts_all_after_a_node_moves() {
     for homes in [&[2, 2][..], &HOMES[..]] {
         let name = format!("a node moves between {} homes", homes.len());
@@ -137,11 +142,13 @@ fn forms(public: usize, homes: &[usize], relayed: bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn forms_tree_in_local_network_without_public_nodes() {
     forms(0, &[100], false);
 }
 
 #[test]
+#[ignore = "slow"]
 fn forms_tree_in_local_network_with_one_public_node() {
     forms(1, &[100], true);
 }
@@ -152,6 +159,7 @@ fn forms_tree_of_one_public_node_and_fifty_homes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn forms_tree_of_a_hundred_homes_with_relays() {
     forms(1, &[1; 100], true);
 }

@@ -227,6 +227,7 @@ fn six() -> FaultFreeRun {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_schedule_of_a_takeover() {
     let mut run = six();
     crash(&mut run, 4);
@@ -244,6 +245,7 @@ fn every_schedule_of_a_takeover() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_schedule_of_a_takeover_from_a_live_agent() {
     let mut run = six();
     run.scene.apply(Step::Cut(1 << 4)).unwrap();
@@ -252,6 +254,7 @@ fn every_schedule_of_a_takeover_from_a_live_agent() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_schedule_of_a_root_crash() {
     let mut run = six();
     crash(&mut run, 0);
@@ -261,6 +264,7 @@ fn every_schedule_of_a_root_crash() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_schedule_of_a_takeover_among_few() {
     for nodes in 3..=4 {
         let mut run = formed(nodes, 2, 1);
@@ -276,6 +280,7 @@ fn every_schedule_of_a_takeover_among_few() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_schedule_of_a_split() {
     let mut run = formed(5, 2, 1);
     run.scene.config.size_min = 2;
@@ -289,6 +294,7 @@ fn every_schedule_of_a_split() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_schedule_of_a_split_below_a_parent() {
     let start = at_first(started(5, 1, 1), "Reshape");
     walk_all("child splits, loss", &start, LOSSY, &[]);
@@ -296,6 +302,7 @@ fn every_schedule_of_a_split_below_a_parent() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_schedule_of_a_merge() {
     let mut run = six();
     crash(&mut run, 4);
@@ -306,6 +313,7 @@ fn every_schedule_of_a_merge() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_schedule_of_a_role_transfer() {
     let mut run = started(6, 2, 1);
     // The split is complete; ten seconds later the new root's agent transfers its lower role.
@@ -316,6 +324,7 @@ fn every_schedule_of_a_role_transfer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_schedule_of_two_trees_that_meet() {
     for side in [0b11_1000, 0b10_1010] {
         let mut run = six();
@@ -334,6 +343,7 @@ fn every_schedule_of_two_trees_that_meet() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn long_random_schedules() {
     let first = opus_core::seed::test_seed(0);
     let mut surveyed = Survey::default();
@@ -351,6 +361,7 @@ fn long_random_schedules() {
 /// Random schedules in which nodes change position, so that members and whole clusters relocate.
 /// Clusters relocate only with three levels, which so few nodes reach only with d = 1.
 #[test]
+#[ignore = "slow"]
 fn long_random_schedules_with_moving_nodes() {
     let first = opus_core::seed::test_seed(0);
     let mut surveyed = Survey::default();

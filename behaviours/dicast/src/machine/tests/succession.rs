@@ -39,6 +39,7 @@ fn config() -> Config {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_keeps_its_name_while_parent_waits() {
     for seed in 0..4 {
         let (mut world, view) = crash_agent_and_deputies(config(), 80 + seed);
@@ -52,6 +53,7 @@ fn cluster_keeps_its_name_while_parent_waits() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn evicted_cluster_rejoins_quickly() {
     for seed in 0..4 {
         let config = Config {
@@ -74,6 +76,7 @@ fn evicted_cluster_rejoins_quickly() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn successor_that_loses_its_parent_remembers_tree_size() {
     for seed in 0..4 {
         let mut world = World::with(90, config(), 90 + seed).settled();

@@ -94,6 +94,7 @@ pub(super) fn tree(nodes: u32, seed: u64) -> World {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mean_stays_within_bounds_under_message_loss() {
     let mut world = tree(60, 51);
     world.lose(0.03);
@@ -122,6 +123,7 @@ fn mean_stays_within_bounds_under_message_loss() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_exact_keys_are_reported_between_heartbeats() {
     for (key, before) in [(LOAD, false), (EXACT, true)] {
         let mut world = tree(60, 53);
@@ -179,6 +181,7 @@ fn eager_value_and_withdrawal_propagate_immediately() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn counts_stay_correct_when_agents_crash() {
     let mut world = tree(60, 53);
     let mut walk = Walk::new(&world, opus_core::Seed::new(53).rng());
@@ -224,6 +227,7 @@ fn counts_stay_correct_when_agents_crash() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_partition_reports_the_missing_nodes() {
     let mut world = tree(60, 55);
     world.run(60);

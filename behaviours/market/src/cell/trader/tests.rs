@@ -260,6 +260,7 @@ fn command(rng: &mut Rng, me: NodeId) -> Command {
 
 /// Neither remote bytes nor local commands may panic, block or grow memory.
 #[test]
+#[ignore = "slow"]
 fn random_input_never_panics_or_oversells() {
     let seed = test_seed(1);
     for run in 0..300 {

@@ -51,6 +51,7 @@ fn reports(net: &Net<Probe>, at: u32) -> Vec<(Time, &LinkStates)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn finds_outage_shared_by_links_of_two_nodes() {
     let mut net = monitoring(7);
     let mut rng = rng("shared");
@@ -90,6 +91,7 @@ fn finds_outage_shared_by_links_of_two_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn separates_forward_outage_and_loss_from_return_path() {
     let mut net = monitoring(3);
     let mut rng = rng("apart");

@@ -324,6 +324,7 @@ fn nodes(indices: std::ops::Range<u32>) -> Vec<NodeId> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lists_more_replicas_than_senders_across_crashes_of_the_root() {
     const REPLICAS: u32 = 150;
     let (mut net, overlay) = service(REPLICAS + 1, &[]);

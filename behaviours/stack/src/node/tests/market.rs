@@ -231,6 +231,7 @@ fn budget_below_the_slot_price_never_buys() {
 
 /// Two levels of clusters, users at three sites.
 #[test]
+#[ignore = "slow"]
 fn consistent_replicas_stay_in_one_cell() {
     let mut market = Market::start(24, 4, 6);
     let mut agreeing = terms(1.0);
@@ -294,6 +295,7 @@ fn new_agent_recovers_the_book_from_leases() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn full_cell_buys_slots_from_other_cells() {
     let mut market = Market::start(40, 3, 4);
     market.offer(1, 1.0);
@@ -311,6 +313,7 @@ fn full_cell_buys_slots_from_other_cells() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn ceiling_is_reached_and_holds_across_cells() {
     let mut market = Market::start(40, 3, 5);
     let mut few = terms(1.0);

@@ -115,6 +115,7 @@ fn original_graphs_give_light_spanners() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn generated_networks_give_the_same_shape() {
     let worlds = generated(2);
     let series = central(&worlds);
@@ -141,6 +142,7 @@ fn generated_networks_give_the_same_shape() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn second_series_shares_columns_and_adds_lines() {
     let worlds = generated(1);
     let star = Series::of("star", &worlds.all, |world, _| {

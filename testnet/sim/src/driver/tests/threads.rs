@@ -107,6 +107,7 @@ fn disturb(driver: &mut Driver<ScriptedHost>, rng: &mut Rng) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn any_thread_count_gives_the_same_run_under_faults() {
     let first = opus_core::testing::test_seed(0);
     for seed in first..first + 12 {

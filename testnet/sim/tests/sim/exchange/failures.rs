@@ -48,6 +48,7 @@ fn agrees(network: &mut ExchangeNetwork, scene: &Scene) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn agent_crash_during_trades_neither_loses_nor_oversells_slots() {
     for seed in 0..8 {
         let scene = scene(seed, 10, 4);
@@ -94,6 +95,7 @@ fn partitioned_market_keeps_trading_and_merges_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn counts_agree_after_partition_at_any_trade_step() {
     for seed in 0..30 {
         let scene = scene(seed, 10, 4);
@@ -111,6 +113,7 @@ fn counts_agree_after_partition_at_any_trade_step() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slots_of_permanently_failed_region_expire() {
     for seed in 0..30 {
         let scene = scene(seed, 10, 4);

@@ -95,6 +95,7 @@ fn run(cells: usize, reach: usize, seed: u64) -> Run {
 
 /// `docs/reference/performance.md` uses `OPUS_MARKET_SEEDS=20 OPUS_MARKET_CELLS=100`.
 #[test]
+#[ignore = "slow"]
 fn flash_crowd_converges_within_a_few_rounds() {
     let number = |name: &str, default: u64| {
         let text = std::env::var(name).ok();

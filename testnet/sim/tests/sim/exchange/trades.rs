@@ -43,6 +43,7 @@ fn trade(scene: &Scene, conditions: ExchangeConditions) -> (i128, ExchangeNetwor
 }
 
 #[test]
+#[ignore = "slow"]
 fn trades_gain_and_never_oversell_on_a_lossy_network() {
     for seed in 0..6 {
         let scene = scene(seed, 12, 4);

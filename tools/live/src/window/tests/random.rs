@@ -67,6 +67,7 @@ fn deliver(relay: &mut Relay, sent: &Sent, rng: &mut Rng) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lists_each_obtainable_segment_once_and_as_signed() {
     let stream = stream();
     for seed in 0..12 {

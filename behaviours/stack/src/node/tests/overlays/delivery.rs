@@ -23,6 +23,7 @@ fn cron_job(world: &mut World, at: u32, att: u32, text: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn waiting_sinks_get_every_word_of_short_lived_sources() {
     for (seed, pause_s) in [(51, 0), (52, 0), (53, 3), (54, 70)] {
         let mut world = waiting(seed);

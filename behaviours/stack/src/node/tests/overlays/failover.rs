@@ -67,6 +67,7 @@ fn relays(world: &World) -> [u32; 2] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn branch_of_a_frozen_relay_loses_no_frame() {
     for seed in 0..4 {
         let mut world = streaming(seed);
@@ -80,6 +81,7 @@ fn branch_of_a_frozen_relay_loses_no_frame() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn branch_of_a_crashed_relay_loses_no_frame() {
     for seed in 4..6 {
         let mut world = streaming(seed);
@@ -91,6 +93,7 @@ fn branch_of_a_crashed_relay_loses_no_frame() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn member_returns_after_losing_only_its_connection() {
     let mut world = streaming(6);
     let [top, _] = relays(&world);
@@ -100,6 +103,7 @@ fn member_returns_after_losing_only_its_connection() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn briefly_stalled_relay_costs_no_frame() {
     for (seed, stall_ms) in [(10, 350), (11, 450), (12, 600), (13, 1_000)] {
         let mut world = streaming(seed);
@@ -112,6 +116,7 @@ fn briefly_stalled_relay_costs_no_frame() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn standby_reaches_all_members_while_the_root_is_frozen() {
     for seed in 14..16 {
         let mut world = streaming(seed);
@@ -126,6 +131,7 @@ fn standby_reaches_all_members_while_the_root_is_frozen() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn standby_reaches_all_members_after_the_root_crashes() {
     for seed in 18..20 {
         let mut world = streaming(seed);

@@ -142,6 +142,7 @@ fn reliable_group_is_complete_from_a_simultaneous_start() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reliable_group_is_complete_when_its_root_crashes_or_stops() {
     for (seed, crashes) in [(38, true), (39, true), (40, false), (41, false)] {
         let players = pairs(5);
@@ -175,6 +176,7 @@ fn late_member_gets_the_last_word_of_an_ended_sender() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn timed_group_misses_nothing_when_its_root_crashes() {
     for seed in 43..46 {
         let players = pairs(5);

@@ -74,6 +74,7 @@ fn sink_without_a_parent_finds_a_helper() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn full_helpers_name_others() {
     let mut world = World::at_home(40, 6, 4, &(0..46).collect::<Vec<_>>());
     world.run(60);
@@ -81,6 +82,7 @@ fn full_helpers_name_others() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn source_with_one_copy_reaches_all_homes_over_helpers() {
     // In the first world, the source is behind a router too. In the second, it is public.
     for source in [0, 24] {

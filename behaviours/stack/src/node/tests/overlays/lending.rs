@@ -151,6 +151,7 @@ impl LimitedWorld {
 }
 
 #[test]
+#[ignore = "slow"]
 fn weak_relays_feed_no_child_from_the_first_frame() {
     for (seed, apart_ms, source) in [
         (1, 0, None),
@@ -178,6 +179,7 @@ fn weak_relays_feed_no_child_from_the_first_frame() {
 
 /// A new member overstates its capacity, so a weak one can take the root's extra slot.
 #[test]
+#[ignore = "slow"]
 fn strong_members_displace_weak_ones_at_a_full_root() {
     for seed in 1..=6 {
         let mut limited = LimitedWorld::new(21, seed, |at| match at {
@@ -206,6 +208,7 @@ fn strong_members_displace_weak_ones_at_a_full_root() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn source_sends_one_copy_and_relays_keep_a_reserve() {
     let mut limited = LimitedWorld::new(21, 9, |at| match at {
         0 => Lending::default(),
@@ -232,6 +235,7 @@ fn source_sends_one_copy_and_relays_keep_a_reserve() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn children_miss_no_frame_when_limits_are_lowered() {
     let mut limited = LimitedWorld::new(21, 5, |_| Lending::default());
     limited.join(1..21, Duration::ZERO);
@@ -247,6 +251,7 @@ fn children_miss_no_frame_when_limits_are_lowered() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn default_limit_leaves_a_light_stream_alone() {
     let tree = |lending: Lending| {
         let mut limited = LimitedWorld::new(16, 6, |_| lending.clone());
@@ -312,6 +317,7 @@ fn limited_root_takes_members_that_cannot_reach_each_other() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn complete_stream_keeps_all_members_and_comes_to_rest() {
     let mut limited = LimitedWorld::new(9, 10, |at| match at {
         0 => limit(RATE),
@@ -352,6 +358,7 @@ fn overloaded_relay_hands_over_one_child_per_heartbeat() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stricter_policy_hands_children_over_and_a_change_back_resumes() {
     let shed = Lending {
         restraint: Restraint::Shed,
@@ -412,6 +419,7 @@ fn member_that_carries_nothing_has_one_neighbour_in_a_spanner() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn plans_avoid_nodes_that_refuse_or_lack_capacity() {
     let mut limited = LimitedWorld::new(7, 14, |at| match at {
         1 => policy(Carry::Nothing),

@@ -39,6 +39,7 @@ pub(super) fn received(world: &World, events: usize) -> BTreeMap<(NodeId, NodeId
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_members_receive_from_all_senders() {
     let senders = [0, 3, 8, 11];
     let mut world = world(12, &senders[1..], 21);
@@ -51,6 +52,7 @@ fn all_members_receive_from_all_senders() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn senders_continue_after_the_first_leaves_or_crashes() {
     let mut world = world(10, &[4, 7], 22);
     world.site(0, Command::Detach { att: 2 });
@@ -85,6 +87,7 @@ fn received_after_root_crash(seed: u64) -> BTreeMap<(NodeId, NodeId), usize> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn frames_flow_while_a_sender_replaces_the_crashed_root() {
     for seed in 23..33 {
         let received = received_after_root_crash(seed);

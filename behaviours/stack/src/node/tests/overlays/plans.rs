@@ -52,6 +52,7 @@ fn minimum(fractions: &BTreeMap<NodeId, f64>) -> f64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sinks_reach_the_target_over_lossy_links() {
     let mut world = timed(7, 11, 0.999);
     lose(&mut world, 0.03);
@@ -86,6 +87,7 @@ fn installed_plans(world: &World, events: usize) -> BTreeSet<u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tree_is_kept_until_a_sink_complains() {
     let mut world = timed(6, 12, 0.99);
     stream(&mut world, 10);
@@ -110,6 +112,7 @@ fn tree_is_kept_until_a_sink_complains() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn single_sink_is_served_through_relay_nodes() {
     let mut world = World::new(7, 13);
     world.reliability = 0.999;

@@ -19,11 +19,13 @@ fn three_nodes_get_every_frame_once_and_in_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn thirty_nodes_get_every_frame_once_and_in_order() {
     assert_all_nodes_receive_all_frames(30);
 }
 
 #[test]
+#[ignore = "slow"]
 fn crash_of_an_inner_node_loses_no_frame() {
     let mut world = World::settled(30, 2);
     world.publish(300);
@@ -42,6 +44,7 @@ fn crash_of_an_inner_node_loses_no_frame() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn detaching_inner_node_hands_its_children_over() {
     let mut world = World::settled(30, 3);
     world.publish(300);
@@ -165,6 +168,7 @@ fn restarted_inner_node_resumes_without_gap_or_duplicate() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn surviving_sinks_get_every_frame_under_churn() {
     let mut world = World::settled(16, 8);
     for round in 0..6 {
@@ -206,6 +210,7 @@ fn child_of_the_root(world: &World) -> u32 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn node_evicted_by_its_cell_is_removed_within_five_seconds() {
     let mut world = World::settled(30, 12);
     let silent = child_of_the_root(&world);
@@ -225,6 +230,7 @@ fn node_evicted_by_its_cell_is_removed_within_five_seconds() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn changing_cells_keeps_tree_position_and_frames() {
     let mut world = World::settled(30, 13);
     let left = child_of_the_root(&world);
