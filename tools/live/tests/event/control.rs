@@ -12,6 +12,21 @@ use crate::{
 };
 
 #[test]
+fn title_reaches_a_relay() {
+    run(async {
+        let (network, encoder) = (Network::new(), Encoder::start().await);
+        let studio = network.machine("studio").await;
+        let desk = network.machine("desk").await;
+        let source = studio.source(&encoder.url).await;
+        let relay = desk.relay(&source.app, "").await;
+
+        let mut title = desk.live("title hall1 Keynote --key owner.key");
+        title.succeeds().await;
+        has(&relay, "status.json", r#""title":"Keynote""#).await;
+    });
+}
+
+#[test]
 #[ignore = "slow; only waits"]
 fn programme_outlasts_its_source_and_the_end_is_final() {
     run(async {
