@@ -1,7 +1,7 @@
 //! Fuzz targets: one for each codec of untrusted bytes, and one for each protocol machine.
 //!
 //! A target panics if a property is violated and has no other effect. `testnet/fuzz` passes the
-//! targets to libFuzzer. On every `cargo test`, [`corpus::replay`] runs them on the committed
+//! targets to libFuzzer. In the system tier, [`corpus::replay`] runs them on the committed
 //! corpus and on mutations of it.
 //!
 //! The codecs of `opus-runtime`, `opus-node` and `opus-live` have their targets in the module

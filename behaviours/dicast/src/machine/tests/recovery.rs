@@ -1,8 +1,8 @@
 //! Recovery times of networks of homes and a few public nodes: how soon after a fault every node
 //! counts all members again.
 //!
-//! `OPUS_SEEDS=100 cargo test -p opus-dicast recovery -- --nocapture` prints the times of a hundred
-//! runs of each case.
+//! `OPUS_SEEDS=100 cargo test --profile dev -p opus-dicast recovery -- --include-ignored
+//! --nocapture` prints the times of a hundred runs of each case.
 
 use std::time::Duration;
 
