@@ -43,6 +43,9 @@ const TRIAL_TIME: Duration = Duration::from_secs(4);
 const TRIAL_TIME_MAX: Duration = Duration::from_secs(14);
 /// The trial of an unmeasured line ends after this many bytes, which prove enough of a fast one.
 const FIRST_TRIAL_BYTES: u64 = 8 << 20;
+/// Any trial ends after this much padding, which 67 Mbit/s carry in [`TRIAL_TIME`]. A much faster
+/// line would stall the neighbour's children for all that time, if only by its acknowledgements.
+const TRIAL_PADDING_BYTES: usize = 32 << 20;
 
 /// A command that concerns the line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,6 +92,7 @@ struct Trial {
     since: Time,
     /// If the line was unmeasured: the acknowledged bytes at which the trial ends early.
     enough: Option<u64>,
+    padded_bytes: usize,
     /// Whether frames wait for the pace, which padding must not take from them.
     is_yielding: bool,
 }
@@ -135,6 +139,15 @@ impl LineMeter {
             .is_some_and(|trial| trial.link == peer && !trial.is_yielding)
     }
 
+    pub(crate) fn on_padded(&mut self, bytes: usize) {
+        if let Some(trial) = &mut self.trial {
+            trial.padded_bytes += bytes;
+            if trial.padded_bytes >= TRIAL_PADDING_BYTES {
+                self.trial = None;
+            }
+        }
+    }
+
     pub(crate) fn restore(&mut self, estimate: LineEstimate) {
         self.estimator = Estimator::restored(estimate);
         self.pace = LinePace::default();
@@ -158,6 +171,7 @@ impl LineMeter {
                 link: at,
                 since: now,
                 enough: (!self.estimate().is_measured).then_some(enough),
+                padded_bytes: 0,
                 is_yielding: false,
             });
             self.on_busy(now);

@@ -135,6 +135,7 @@ impl Forward {
         while self.line.pads(at) && out.len() < budget {
             self.write_line_header(now, at, LineLink::PADDING, PADDING_BYTES, out);
             out.resize(out.len() + PADDING_BYTES, 0);
+            self.line.on_padded(PADDING_BYTES);
         }
     }
 

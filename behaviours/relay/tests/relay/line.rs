@@ -321,6 +321,37 @@ fn first_trial_measures_a_slow_line_and_ends_early_on_a_fast_one() {
 }
 
 #[test]
+fn trial_of_a_measured_gigabit_line_sends_bounded_padding() {
+    let bed = after_trial(Bed::new(1_000.0, 0.0, 1, 20), 125_000_000);
+    assert!((30 << 20..34 << 20).contains(&bed.sent), "{}", bed.sent);
+    bed.assert_measured();
+}
+
+#[test]
+fn three_bounded_trials_find_that_a_fast_line_has_doubled() {
+    let mut bed = after_trial(Bed::new(200.0, 0.0, 1, 20), 12_500_000);
+    for _ in 0..2 {
+        bed.run(10);
+        bed.source.command(bed.now, Command::Line(LineCommand::Try));
+        bed.run(5);
+    }
+
+    assert!(bed.estimate().0 > 0.7, "{:?}", bed.estimate());
+}
+
+/// Runs a trial on a line that was once measured at `bytes_per_s`.
+fn after_trial(mut bed: Bed, bytes_per_s: u64) -> Bed {
+    let earlier = opus_relay::LineEstimate::stored(bytes_per_s, true, Duration::ZERO);
+    for command in [LineCommand::Restore(earlier), LineCommand::Try] {
+        bed.source.command(bed.now, Command::Line(command));
+    }
+
+    bed.is_lent = true;
+    bed.run(5);
+    bed
+}
+
+#[test]
 fn transports_that_loss_slows_down_keep_the_estimate() {
     let mut bed = Bed::new(20.0, 15.0, 2, 40);
     bed.run(5);
