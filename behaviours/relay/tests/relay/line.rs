@@ -324,6 +324,8 @@ fn first_trial_measures_a_slow_line_and_ends_early_on_a_fast_one() {
 fn trial_of_a_measured_gigabit_line_sends_bounded_padding() {
     let bed = after_trial(Bed::new(1_000.0, 0.0, 1, 20), 125_000_000);
     assert!((30 << 20..34 << 20).contains(&bed.sent), "{}", bed.sent);
+
+    // The early end must not lower the estimate.
     bed.assert_measured();
 }
 
@@ -336,7 +338,7 @@ fn three_bounded_trials_find_that_a_fast_line_has_doubled() {
         bed.run(5);
     }
 
-    assert!(bed.estimate().0 > 0.7, "{:?}", bed.estimate());
+    bed.assert_measured();
 }
 
 /// Runs a trial on a line that was once measured at `bytes_per_s`.
