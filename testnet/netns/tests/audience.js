@@ -12,6 +12,7 @@ window.observe = (originMs, pictureMs) => {
   let phase = newPhase();
   let picture = 0;
   let sampledAt = Date.now();
+  let presented = countPresented();
   let stillMs = 0;
   let dryMs = 0;
   // The last distances under the badge "Live". Badge and picture may change a moment apart.
@@ -24,6 +25,11 @@ window.observe = (originMs, pictureMs) => {
     let number = 0;
     for (let bit = 0; bit < STRIPES; bit++) number |= (data[4 * bit] >> 7) << bit;
     return number;
+  }
+
+  function countPresented() {
+    const { totalVideoFrames, droppedVideoFrames } = video.getVideoPlaybackQuality();
+    return totalVideoFrames - droppedVideoFrames;
   }
 
   function bufferedS() {
@@ -39,10 +45,16 @@ window.observe = (originMs, pictureMs) => {
   setInterval(() => {
     const stepMs = Date.now() - sampledAt;
     sampledAt += stepMs;
-    stillMs += stepMs;
-    phase.standstill = Math.max(phase.standstill, stillMs);
     // A player that starts again shows black, which reads as 0.
     const shown = readPicture() || picture;
+
+    // The video plays on while the page's thread is busy. A frozen browser shows no pictures.
+    const played = Math.min(shown - picture, countPresented() - presented);
+    presented = countPresented();
+    const playedMs = stepMs > STEP_MS_MAX ? Math.max(0, played - 1) * pictureMs : 0;
+    stillMs += Math.max(0, stepMs - playedMs);
+    phase.standstill = Math.max(phase.standstill, stillMs);
+
     if (shown !== picture) {
       picture = shown;
       stillMs = 0;
