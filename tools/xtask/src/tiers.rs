@@ -17,7 +17,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use cargo_metadata::MetadataCommand;
-use clap::Subcommand;
+use clap::{Subcommand, ValueEnum};
 
 use self::{
     needs::Probes,
@@ -36,33 +36,56 @@ pub(crate) enum TierArgs {
         /// Build nothing; use these JSON messages of `cargo test --profile dev --no-run`
         #[arg(long, value_name = "FILE")]
         built: Option<PathBuf>,
+        /// Run only one of the tier's two parts
+        #[arg(long)]
+        part: Option<TierPart>,
     },
     /// Run the long tests, full-size scenarios, fresh seeds, all namespace cases and the benches
     Long,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum TierPart {
+    /// The tests that measure time, and need an idle machine
+    Timed,
+    /// All other tests
+    Untimed,
+}
+
+impl TierPart {
+    fn contains(self, test: &ListedTest) -> bool {
+        test.reason.measures_time == (self == Self::Timed)
+    }
+}
+
 /// Runs a tier. Returns whether everything passed that the machine can run.
 pub(crate) fn run(root: &Path, args: &TierArgs, out: &mut impl Write) -> Result<bool> {
     let metadata = MetadataCommand::new().current_dir(root).no_deps().exec()?;
-    let (tier, messages) = match args {
-        TierArgs::System { built: Some(file) } => {
-            let messages =
-                fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
-            (Tier::System, messages)
+    let (tier, part, messages) = match args {
+        TierArgs::System { built, part } => {
+            let messages = match built {
+                Some(file) => {
+                    fs::read(file).with_context(|| format!("cannot read {}", file.display()))?
+                }
+                // The test profile is not optimised.
+                None => program::build(root, "dev")?,
+            };
+            (Tier::System, *part, messages)
         }
-        // The test profile is not optimised.
-        TierArgs::System { built: None } => (Tier::System, program::build(root, "dev")?),
-        TierArgs::Long => (Tier::Long, program::build(root, "release")?),
+        TierArgs::Long => (Tier::Long, None, program::build(root, "release")?),
     };
 
     let cores = thread::available_parallelism()?.get();
     let mut probes = Probes::new(root);
     let mut steps = Steps::default();
     let programs = TestProgram::all(&messages, &metadata.workspace_default_members)?;
-    let mut batches = Vec::new();
+    let mut started = 0;
     let mut not_run = Vec::new();
     for program in &programs {
-        let selection = select(program.tests()?, tier, |need| probes.has(need));
+        let mut tests = program.tests()?;
+        tests.retain(|test| part.is_none_or(|part| part.contains(test)));
+
+        let selection = select(tests, tier, |need| probes.has(need));
         not_run.extend(
             selection
                 .not_run
@@ -78,19 +101,11 @@ pub(crate) fn run(root: &Path, args: &TierArgs, out: &mut impl Write) -> Result<
             (selection.measuring, 1),
         ] {
             if !tests.is_empty() {
-                batches.push((program, tests, threads));
+                let name = format!("{}: {} tests, {threads} at once", program.name, tests.len());
+                steps.run_command(out, &name, &mut program.command_for(&tests, threads))?;
+                started += tests.len();
             }
         }
-    }
-
-    // Tests that run alone come last, when CI's linters and scenarios have had time to end.
-    batches.sort_by_key(|&(_, _, threads)| threads == 1);
-
-    let mut started = 0;
-    for (program, tests, threads) in batches {
-        let name = format!("{}: {} tests, {threads} at once", program.name, tests.len());
-        steps.run_command(out, &name, &mut program.command_for(&tests, threads))?;
-        started += tests.len();
     }
 
     if tier == Tier::Long {
@@ -170,6 +185,18 @@ mod tests {
         assert_eq!(selection.waiting, ["fetches"]);
         assert_eq!(selection.measuring, ["races"]);
         assert_eq!(selection.not_run, ["plays (needs ffmpeg, mpv)"]);
+    }
+
+    #[test]
+    fn each_test_belongs_to_one_part() {
+        for (reason, is_timed) in [("needs curl; measures time", true), ("only waits", false)] {
+            let test = ListedTest {
+                name: "test".to_owned(),
+                reason: IgnoreReason::parse(reason),
+            };
+            assert_eq!(TierPart::Timed.contains(&test), is_timed);
+            assert_eq!(TierPart::Untimed.contains(&test), !is_timed);
+        }
     }
 
     #[test]
