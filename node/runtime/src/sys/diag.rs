@@ -1,10 +1,11 @@
-//! Looks up a TCP listener in constant time, with Linux's `sock_diag(7)`.
+//! Looks up and lists TCP listeners, with Linux's `sock_diag(7)`.
 //!
 //! A test with `bind` walks all closed connections of the port, and a busy server has thousands.
+//! `/proc/net/tcp` walks the whole table of connections, which takes milliseconds even if empty.
 
 use std::{
     io::Read,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
 use socket2::{Domain, Socket, Type};
@@ -16,6 +17,12 @@ const IPPROTO_TCP: u8 = 6;
 const NETLINK_SOCK_DIAG: i32 = 4;
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const NLM_F_REQUEST: u16 = 1;
+const NLM_F_DUMP: u16 = 0x300;
+const NLMSG_DONE: u16 = 3;
+const TCPF_LISTEN: u32 = 1 << 10;
+
+/// The kernel sends a list in parts of at most this size.
+const PART_BYTES_MAX: usize = 32 << 10;
 
 thread_local! {
     /// The kernel replies within the call that sends a request, so threads must not share this.
@@ -32,6 +39,58 @@ pub(crate) fn confirms_listener(address: SocketAddr) -> bool {
                 && reply[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes()
         })
     })
+}
+
+/// The address and the inode of each TCP listener. `None`: this kernel does not tell.
+pub(crate) fn list_listeners() -> Option<Vec<(SocketAddr, u64)>> {
+    let mut listeners = list_family(Ipv4Addr::UNSPECIFIED.into())?;
+    listeners.extend(list_family(Ipv6Addr::UNSPECIFIED.into())?);
+    Some(listeners)
+}
+
+fn list_family(any: IpAddr) -> Option<Vec<(SocketAddr, u64)>> {
+    let mut request = request((any, 0).into());
+    request[6..8].copy_from_slice(&(NLM_F_REQUEST | NLM_F_DUMP).to_ne_bytes());
+    request[20..24].copy_from_slice(&TCPF_LISTEN.to_ne_bytes());
+
+    // On the thread's socket, the rest of a failed list would answer the next request.
+    let mut socket = open()?;
+    socket.send(&request).ok()?;
+
+    let mut listeners = Vec::new();
+    let mut part = vec![0; PART_BYTES_MAX];
+    loop {
+        let length = socket.read(&mut part).ok()?;
+        let mut rest = &part[..length];
+
+        while !rest.is_empty() {
+            let length = usize::try_from(u32::from_ne_bytes(field(rest, 0)?)).ok()?;
+            let message = rest.split_off(..length)?;
+            match u16::from_ne_bytes(field(message, 4)?) {
+                SOCK_DIAG_BY_FAMILY => listeners.push(parse_listener(message)?),
+                NLMSG_DONE if i32::from_ne_bytes(field(message, 16)?) == 0 => {
+                    return Some(listeners);
+                }
+                _ => return None,
+            }
+        }
+    }
+}
+
+/// Reads an `nlmsghdr` and an `inet_diag_msg`.
+fn parse_listener(message: &[u8]) -> Option<(SocketAddr, u64)> {
+    let ip = match *message.get(16)? {
+        AF_INET => IpAddr::from(field::<4>(message, 24)?),
+        _ => IpAddr::from(field::<16>(message, 24)?).to_canonical(),
+    };
+    let port = u16::from_be_bytes(field(message, 20)?);
+    let inode = u32::from_ne_bytes(field(message, 84)?);
+
+    Some((SocketAddr::new(ip, port), inode.into()))
+}
+
+fn field<const BYTES: usize>(message: &[u8], offset: usize) -> Option<[u8; BYTES]> {
+    message.get(offset..)?.first_chunk().copied()
 }
 
 fn open() -> Option<Socket> {

@@ -12,6 +12,8 @@ use rustix::io::Errno;
 use socket2::SockRef;
 use tokio::{net::TcpSocket, task::spawn_blocking};
 
+use super::diag::list_listeners;
+
 /// The state of a listener in `/proc/net/tcp`.
 const TCP_LISTEN: &str = "0A";
 /// Descriptors of a process that are searched for a listener. Servers open it early.
@@ -38,6 +40,13 @@ impl Listeners {
     }
 
     fn read_blocking(is_udp: bool) -> Option<Self> {
+        if !is_udp && let Some(sockets) = list_listeners() {
+            return Some(Self { is_udp, sockets });
+        }
+        Self::read_proc(is_udp)
+    }
+
+    fn read_proc(is_udp: bool) -> Option<Self> {
         let path = if is_udp {
             "/proc/net/udp"
         } else {
@@ -191,9 +200,27 @@ pub(crate) fn is_running(pid: i32) -> Option<bool> {
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
-    use std::{net::TcpListener, os::fd::OwnedFd, process::Command};
+    use std::{collections::BTreeSet, net::TcpListener, os::fd::OwnedFd, process::Command};
 
     use super::*;
+
+    #[test]
+    fn both_lists_of_the_kernel_name_the_same_listeners() {
+        // They fill more than the first part of the kernel's reply.
+        let bind = |_| TcpListener::bind("127.0.0.11:0").unwrap();
+        let listeners: Vec<_> = (0..100).map(bind).collect();
+        let own_ip = listeners[0].local_addr().unwrap().ip();
+
+        let quick = list_listeners().unwrap();
+        let slow = Listeners::read_proc(false).unwrap().sockets;
+
+        let [quick, slow] = [quick, slow].map(|sockets| {
+            let own = sockets.into_iter().filter(|(at, _)| at.ip() == own_ip);
+            own.collect::<BTreeSet<_>>()
+        });
+        assert_eq!(quick.len(), listeners.len());
+        assert_eq!(quick, slow);
+    }
 
     #[test]
     fn finds_a_server_and_notices_its_kill_at_once() {

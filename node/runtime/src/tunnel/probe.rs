@@ -94,7 +94,7 @@ async fn find_listed(
                 .map(|at| at.ip)
                 .collect();
 
-            // For its list, the kernel walks all connections, which takes milliseconds.
+            // A lookup costs less than the list of all listeners.
             let mut ips = own.clone();
             ips.retain(|&ip| !is_udp && confirms_listener((ip, port.port).into()));
             *is_settled |= !ips.is_empty();
