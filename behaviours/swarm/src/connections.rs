@@ -11,10 +11,13 @@ use opus_core::NodeId;
 /// Preference order of connections; the smallest rank is used. Both ends compute the same order,
 /// except for the age.
 ///
-/// Direct connections come first, then those dialled by the smaller identity, then older ones.
+/// Direct connections come first. Then comes QUIC, whose window survives random loss, except within
+/// one machine. Then come those dialled by the smaller identity, and then older ones. Released
+/// nodes ignore the transport, so each direction may use its own connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
     relayed: bool,
+    slowed_by_loss: bool,
     dialled_by_larger: bool,
     id: ConnectionId,
 }
@@ -33,10 +36,21 @@ impl Rank {
         };
         Self {
             relayed: endpoint.is_relayed(),
+            slowed_by_loss: is_slowed_by_loss(endpoint),
             dialled_by_larger: dialled_by_us != (local < remote),
             id,
         }
     }
+}
+
+/// Whether a connection may lose packets, and is not direct QUIC.
+pub fn is_slowed_by_loss(end: &ConnectedPoint) -> bool {
+    let is_safe = |part: Protocol<'_>| {
+        part == Protocol::QuicV1
+            || matches!(part, Protocol::Ip4(ip) if ip.is_loopback())
+            || matches!(part, Protocol::Ip6(ip) if ip.is_loopback())
+    };
+    end.is_relayed() || !end.get_remote_address().iter().any(is_safe)
 }
 
 /// Whether a connection leads through a circuit relay, before its [`ConnectedPoint`] is known.
@@ -166,6 +180,19 @@ mod tests {
         let small = Rank::new(id(1), &as_dialler, SMALL, LARGE);
         let large = Rank::new(id(1), &as_listener, LARGE, SMALL);
         assert_eq!(small, large);
+    }
+
+    #[test]
+    fn prefers_quic_to_older_tcp_except_on_loopback() {
+        for (ip, prefers_quic) in [("203.0.113.1", true), ("127.0.0.1", false)] {
+            let tcp = dialled(&format!("/ip4/{ip}/tcp/1"), Endpoint::Dialer);
+            let quic = accepted(&format!("/ip4/{ip}/udp/1/quic-v1"));
+
+            let tcp = Rank::new(id(1), &tcp, SMALL, LARGE);
+            let quic = Rank::new(id(2), &quic, SMALL, LARGE);
+
+            assert_eq!(quic < tcp, prefers_quic, "{ip}");
+        }
     }
 
     #[test]

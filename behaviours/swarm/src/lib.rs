@@ -47,7 +47,7 @@ mod tests;
 pub use crate::{
     behaviour::{Behaviour, Config, Event},
     clock::Clock,
-    connections::is_dial_back,
+    connections::{is_dial_back, is_slowed_by_loss},
     counters::Stats,
     dials::Dials,
     handler::{FromHandler, Handler, inbound::parse as parse_message},

@@ -1,7 +1,7 @@
 //! Chooses the connections of a session, and decides when to dial and when to give up.
 //!
-//! The bulk lane prefers TCP, where a download gets the kernel's congestion control as a direct one
-//! would. The urgent lane prefers QUIC, where it does not wait for the download's lost packets.
+//! Both lanes prefer QUIC, where loss does not slow a download, and the urgent lane does not wait
+//! for its repair. On a local path, the bulk lane prefers TCP, which costs less processor time.
 //! A lane moves only once its new substream is open, which proves that the connection works.
 
 use std::{collections::BTreeMap, time::Duration};
@@ -47,9 +47,18 @@ pub enum Via {
 pub enum Carrier {
     /// TCP within one machine, which loses no packets and is cheapest for both lanes.
     Loopback,
-    Tcp,
     Quic,
+    Tcp,
+    /// QUIC with a round trip of a few milliseconds at most.
+    LocalQuic,
     Circuit,
+}
+
+impl Carrier {
+    /// Whether substreams wait neither for each other's buffers nor for their lost packets.
+    pub const fn is_quic(self) -> bool {
+        matches!(self, Self::Quic | Self::LocalQuic)
+    }
 }
 
 /// A connection to the peer.
@@ -178,7 +187,8 @@ impl<Id: Copy + Ord> Paths<Id> {
         } else if slot != Slot::QUERY && self.connection(Slot::URGENT) != Some(on) {
             return None;
         }
-        let is_shared = self.connection(Slot::URGENT) == self.connection(Slot::BULK);
+        let is_shared =
+            self.connection(Slot::URGENT) == self.connection(Slot::BULK) && !on.carrier.is_quic();
         Some(session.attach(slot, is_shared))
     }
 
@@ -228,7 +238,7 @@ impl<Id: Copy + Ord> Paths<Id> {
 
     fn open_stripes(&mut self, now: Time, session: &Session, actions: &mut Vec<PathAction<Id>>) {
         if let Some(on) = self.connection(Slot::URGENT)
-            && on.carrier == Carrier::Quic
+            && on.carrier.is_quic()
             && self.works(now, session, Slot::URGENT)
             && session.wants_stripes()
         {
@@ -287,11 +297,11 @@ impl<Id: Copy + Ord> Paths<Id> {
             return None;
         }
         self.improve_at = now + (now.since(self.via_since) / 4).clamp(shortest, longest);
-        let has_quic = connections.iter().any(|it| it.carrier == Carrier::Quic);
+        let has_quic = connections.iter().any(|on| on.carrier.is_quic());
         match best {
-            Carrier::Loopback => None,
+            Carrier::Loopback | Carrier::Quic => None,
             Carrier::Tcp => (!has_quic).then_some(PathAction::Add(Carrier::Quic)),
-            Carrier::Quic => Some(PathAction::Add(Carrier::Tcp)),
+            Carrier::LocalQuic => Some(PathAction::Add(Carrier::Tcp)),
             Carrier::Circuit => (session.side() == Side::Dialler).then_some(PathAction::Punch),
         }
     }
@@ -334,9 +344,10 @@ impl<Id: Copy + Ord> Paths<Id> {
 fn rank(lane: Slot, carrier: Carrier) -> u8 {
     match carrier {
         Carrier::Loopback => 0,
-        Carrier::Quic if lane == Slot::URGENT => 1,
+        Carrier::Quic => 1,
+        Carrier::LocalQuic if lane == Slot::URGENT => 1,
         Carrier::Tcp => 2,
-        Carrier::Quic => 3,
+        Carrier::LocalQuic => 3,
         Carrier::Circuit => 4,
     }
 }

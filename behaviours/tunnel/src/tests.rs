@@ -211,7 +211,7 @@ fn session_moves_from_a_circuit_to_a_direct_path() {
     pair.run(17_000);
     assert_eq!(pair.ends[0].paths.via(), Via::Relay);
     assert!(pair.ends[0].actions.contains(&PathAction::Punch));
-    pair.connect(Carrier::Quic, 10, 5);
+    pair.connect(Carrier::LocalQuic, 10, 5);
     pair.until(2, |it| it.ends[0].paths.via() == Via::Direct);
     assert!(latency(&mut pair, id) < 20);
     assert!(

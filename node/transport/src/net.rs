@@ -17,6 +17,7 @@ pub(crate) mod keep;
 pub mod limits;
 pub mod peers;
 pub mod protocols;
+pub mod quic;
 pub mod record;
 pub mod repoll;
 mod security;

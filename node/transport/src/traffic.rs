@@ -21,6 +21,7 @@ mod transport;
 mod zones;
 
 use std::{
+    collections::BTreeSet,
     net::IpAddr,
     sync::{
         Arc, Mutex, PoisonError,
@@ -29,6 +30,7 @@ use std::{
 };
 
 use libp2p::Multiaddr;
+use opus_core::NodeId;
 use opus_site::lending::NARROW_BYTES_PER_S;
 use opus_swarm::meter::{Direction, Meter, Route, Transport, Zone};
 use tokio::sync::watch;
@@ -45,7 +47,10 @@ pub use self::{
     stream::{Counted, Metered},
     transport::metered,
 };
-use crate::net::addr::ip_of;
+use crate::{
+    net::{addr::ip_of, quic::QuicPaths},
+    task::lock,
+};
 
 /// The meter and the accounts of one node. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -55,6 +60,9 @@ pub struct Traffic(Arc<TrafficState>);
 struct TrafficState {
     meter: Meter,
     zones: Zones,
+    quic_paths: QuicPaths,
+    /// Bounded by the connections of one second, after which the loop takes it.
+    busy_over_tcp: Mutex<BTreeSet<NodeId>>,
     /// Payload other than frames. The data plane counts frames under its own lock.
     tally: Mutex<Tally>,
     refuses_circuits: AtomicBool,
@@ -67,6 +75,20 @@ impl Traffic {
     /// The meter.
     pub fn meter(&self) -> &Meter {
         &self.0.meter
+    }
+
+    /// The measurements of the QUIC connections.
+    pub fn quic_paths(&self) -> &QuicPaths {
+        &self.0.quic_paths
+    }
+
+    /// Takes the peers with which data has passed over TCP since the last call, except on loopback.
+    pub fn take_busy_over_tcp(&self) -> BTreeSet<NodeId> {
+        std::mem::take(&mut lock(&self.0.busy_over_tcp))
+    }
+
+    fn note_busy_over_tcp(&self, peer: NodeId) {
+        lock(&self.0.busy_over_tcp).insert(peer);
     }
 
     /// The route of a direct libp2p connection with `remote`.

@@ -14,6 +14,7 @@ use libp2p::{
         dial_opts::{DialOpts, PeerCondition},
     },
 };
+use opus_congestion::is_distant;
 use opus_core::{Bucket, Contact, NodeId, OverlayId, Time};
 use opus_swarm::{
     frames::is_quic,
@@ -192,7 +193,7 @@ impl PathControl<'_> {
             ConnectedPoint::Dialer { address, .. } => relay_of(address),
             ConnectedPoint::Listener { local_addr, .. } => relay_of(local_addr),
         };
-        let carrier = carrier_of(end);
+        let carrier = self.carrier_of(peer, end);
         let opening = self.ctx.behaviour().opus.survey.open_on(peer, best);
         Some((SurveyPath { carrier, relay }, opening))
     }
@@ -224,13 +225,39 @@ impl PathControl<'_> {
         opening
     }
 
+    /// Dials QUIC to the distant peers with which data has passed over TCP. Both ends see that
+    /// data, so two homes dial together, and punch a hole.
+    pub(super) fn upgrade_to_quic(&mut self) {
+        let now = self.ctx.now();
+        for node in self.ctx.guard.traffic().take_busy_over_tcp() {
+            let peer = peer_id(&node);
+            if !self
+                .ctx
+                .peers
+                .get(&peer)
+                .is_some_and(|link| link.wants_quic(now))
+            {
+                continue;
+            }
+
+            self.add(node, Carrier::Quic);
+
+            // A dial that the rate limit has held back is repeated with the next data.
+            if self.redials.last.contains_key(&(peer, RedialStep::Add))
+                && let Some(link) = self.ctx.peers.get_mut(&peer)
+            {
+                link.upgrade.on_dialled(now);
+            }
+        }
+    }
+
     pub(crate) fn view(&self, peer: NodeId) -> PathView {
         let connections = self
             .streams()
             .connections(peer)
             .map(|(id, end)| Connection {
                 id,
-                carrier: carrier_of(end),
+                carrier: self.carrier_of(peer, end),
             });
         PathView {
             connections: connections.collect(),
@@ -335,7 +362,6 @@ impl PathControl<'_> {
 
     /// Repeats the dial of the best connection with another transport.
     ///
-    /// With the same role, the new connection ranks behind the old one for all other protocols.
     /// After hole punching both nodes have dialled, so they punch a second hole.
     fn add(&mut self, peer: NodeId, carrier: Carrier) {
         let best = self
@@ -356,7 +382,7 @@ impl PathControl<'_> {
         if !addresses.contains(&address) {
             addresses.extend(twin_of(&address));
         }
-        addresses.retain(|it| is_quic(it) == (carrier == Carrier::Quic));
+        addresses.retain(|it| is_quic(it) == carrier.is_quic());
         if ip_of(&address).is_some() {
             addresses.retain(|it| ip_of(it) == ip_of(&address));
         }
@@ -409,6 +435,30 @@ impl PathControl<'_> {
         addresses
     }
 
+    fn carrier_of(&self, peer: NodeId, end: &ConnectedPoint) -> Carrier {
+        let address = end.get_remote_address();
+        let is_loopback = ip_of(address).is_some_and(|ip| ip.is_loopback());
+
+        if end.is_relayed() {
+            Carrier::Circuit
+        } else if is_quic(address) {
+            match self
+                .ctx
+                .guard
+                .traffic()
+                .quic_paths()
+                .towards(peer_id(&peer))
+            {
+                Some(path) if is_distant(path.rtt_min) && !is_loopback => Carrier::Quic,
+                Some(_) | None => Carrier::LocalQuic,
+            }
+        } else if is_loopback {
+            Carrier::Loopback
+        } else {
+            Carrier::Tcp
+        }
+    }
+
     fn streams(&self) -> &streams::Behaviour {
         &self.ctx.swarm.behaviour().opus.tunnels_3
     }
@@ -426,17 +476,4 @@ pub(crate) fn full_relay(peer: PeerId) -> (String, &'static str) {
 /// The transports hide an error's kind behind several layers, which leaves only its text.
 fn has_cause(error: &dyn std::error::Error, text: &str) -> bool {
     innermost(error).to_lowercase().contains(text)
-}
-
-fn carrier_of(end: &ConnectedPoint) -> Carrier {
-    let address = end.get_remote_address();
-    if end.is_relayed() {
-        Carrier::Circuit
-    } else if is_quic(address) {
-        Carrier::Quic
-    } else if ip_of(address).is_some_and(|ip| ip.is_loopback()) {
-        Carrier::Loopback
-    } else {
-        Carrier::Tcp
-    }
 }

@@ -7,8 +7,9 @@ use std::{
 };
 
 use libp2p::{Multiaddr, PeerId, swarm::ConnectionId};
-use opus_core::FlatMap;
-use opus_swarm::meter::Route;
+use opus_congestion::QuicUpgrade;
+use opus_core::{FlatMap, Time};
+use opus_swarm::{frames::is_quic, meter::Route};
 use opus_transport::net::{
     addr::{ip_of, is_global},
     limits::Lists,
@@ -25,7 +26,7 @@ pub struct PeerRow {
     pub relayed: bool,
     /// Round trip in milliseconds, if known.
     pub rtt_ms: Option<f64>,
-    /// Fraction of probes lost, if any were sent.
+    /// Fraction of recent packets to it that were lost. Only QUIC tells.
     pub loss: Option<f64>,
     /// The version that it reports.
     pub version: String,
@@ -51,6 +52,7 @@ pub(super) struct PeerConnection {
 pub(super) struct ConnectedPeer {
     pub(super) connections: FlatMap<ConnectionId, PeerConnection>,
     pub(super) ping: Option<Duration>,
+    pub(super) upgrade: QuicUpgrade,
     pub(super) version: String,
     /// Whether identify named dicast among its protocols.
     pub(super) supports_dicast: bool,
@@ -63,6 +65,12 @@ pub(super) struct ConnectedPeer {
 }
 
 impl ConnectedPeer {
+    /// Whether to dial QUIC, given that the peer is busy.
+    pub(super) fn wants_quic(&self, now: Time) -> bool {
+        let has_quic = self.direct().any(|end| is_quic(&end.address));
+        !has_quic && self.ping.is_some_and(|rtt| self.upgrade.is_due(now, rtt))
+    }
+
     pub(super) fn direct(&self) -> impl Iterator<Item = &PeerConnection> {
         self.connections.values().filter(|end| !end.is_relayed)
     }

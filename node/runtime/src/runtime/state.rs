@@ -130,7 +130,9 @@ impl Core {
         self.addresses.poll(&mut self.ctx);
         self.health.poll(&self.ctx);
         self.limits.account(&self.ctx);
+        self.ctx.guard.traffic().quic_paths().sample(self.ctx.now());
         self.redials.expire(self.ctx.now());
+        self.paths().upgrade_to_quic();
         self.poll_relay();
     }
 

@@ -67,7 +67,7 @@ pub(super) async fn ping(ctx: &ServiceCtx, role: Role, params: NodePing) -> Resu
     let (path, trips_ms) = measured?;
     let (via, transport) = match path.carrier {
         Carrier::Loopback | Carrier::Tcp => (Via::Direct, "tcp"),
-        Carrier::Quic => (Via::Direct, "quic"),
+        Carrier::Quic | Carrier::LocalQuic => (Via::Direct, "quic"),
         Carrier::Circuit => (Via::Relay, "circuit"),
     };
     Ok(Pinged {

@@ -74,7 +74,7 @@ const DIAL_BACK_MAX: Duration = Duration::from_secs(40);
 #[derive(Debug, Default)]
 struct NeighbourState {
     /// Sorted by ascending rank. Messages use the first.
-    connections: Vec<(Rank, ConnectionId)>,
+    connections: Vec<(MeshRank, ConnectionId)>,
     /// The connection that the mesh keeps open.
     kept: Option<ConnectionId>,
     wanted: bool,
@@ -82,15 +82,17 @@ struct NeighbourState {
 
 impl NeighbourState {
     fn is_direct(&self) -> bool {
-        self.connections
-            .iter()
-            .any(|((is_relayed, _), _)| !is_relayed)
+        self.connections.iter().any(|(rank, _)| !rank.is_relayed)
     }
 }
 
-/// As `opus_swarm` ranks connections: direct before relayed, dialled by the smaller identity before
-/// the other, then the older.
-type Rank = (bool, bool);
+/// As `opus_swarm` ranks connections; the smallest is used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct MeshRank {
+    is_relayed: bool,
+    is_slowed_by_loss: bool,
+    is_dialled_by_larger: bool,
+}
 
 /// The reason for closing a successful dial-back.
 #[derive(Debug, thiserror::Error)]
@@ -391,14 +393,18 @@ fn notify_handlers(
     }));
 }
 
-fn rank_of(end: &ConnectedPoint, me: PeerId, peer: PeerId) -> Rank {
+fn rank_of(end: &ConnectedPoint, me: PeerId, peer: PeerId) -> MeshRank {
     let dialled_by_us = match end {
         // After hole punching both ends dialled; the roles were agreed on beforehand.
         ConnectedPoint::Dialer { role_override, .. } => *role_override == Endpoint::Dialer,
         ConnectedPoint::Listener { .. } => false,
     };
     let is_smaller = opus_swarm::node_id(&me) < opus_swarm::node_id(&peer);
-    (end.is_relayed(), dialled_by_us != is_smaller)
+    MeshRank {
+        is_relayed: end.is_relayed(),
+        is_slowed_by_loss: opus_swarm::is_slowed_by_loss(end),
+        is_dialled_by_larger: dialled_by_us != is_smaller,
+    }
 }
 
 impl NetworkBehaviour for Behaviour {

@@ -55,8 +55,8 @@ pub(super) enum SetupError {
 /// The TLS configuration of one identity, for both roles.
 #[derive(Clone, Debug)]
 pub(super) struct Tls {
-    client: Arc<ClientConfig>,
-    server: Arc<ServerConfig>,
+    pub(super) client: Arc<ClientConfig>,
+    pub(super) server: Arc<ServerConfig>,
 }
 
 impl Tls {
@@ -65,6 +65,19 @@ impl Tls {
         certificate::parse(&certificate)?;
         let key = ring::sign::any_supported_type(&key)?;
         Ok(Self::with_key(CertifiedKey::new(vec![certificate], key))?)
+    }
+
+    /// QUIC has no Noise to fall back on. Its certificate is therefore kept even if the clock is
+    /// not set yet, and a processor without AES insists on `ChaCha20`.
+    pub(super) fn for_quic(keypair: &Keypair) -> Result<Self, SetupError> {
+        let (certificate, key) = certificate::generate(keypair)?;
+        let key = CertifiedKey::new(vec![certificate], ring::sign::any_supported_type(&key)?);
+
+        let mut provider = provider();
+        if !has_aes() {
+            provider.cipher_suites = vec![ring::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256];
+        }
+        Ok(Self::with_provider(key, provider)?)
     }
 
     /// Runs the handshake as the dialler. Returns the authenticated peer, which the swarm compares
@@ -89,8 +102,12 @@ impl Tls {
     }
 
     fn with_key(key: CertifiedKey) -> Result<Self, Error> {
+        Self::with_provider(key, provider())
+    }
+
+    fn with_provider(key: CertifiedKey, provider: CryptoProvider) -> Result<Self, Error> {
         let key = Arc::new(SingleCertAndKey::from(key));
-        let provider = Arc::new(provider());
+        let provider = Arc::new(provider);
         let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])?
             .dangerous()

@@ -26,7 +26,7 @@ use libp2p::{
     multiaddr::Protocol,
     noise,
     pnet::{PnetConfig, PreSharedKey},
-    quic, relay, tcp,
+    relay, tcp,
 };
 use opus_swarm::meter::{Transport::Quic, Zone};
 
@@ -37,20 +37,13 @@ use super::{
     connections::{Connections, Dial},
     contacts::DialledHosts,
     limits::Lists,
+    quic::{QuicOptions, QuicSettings, QuicTransport},
     security::Security,
     tls::Tls,
 };
 use crate::traffic::{Ports, Traffic, metered};
 
 mod names;
-
-/// Maximum QUIC streams per connection, as in yamux. Each circuit takes one.
-const QUIC_STREAMS_MAX: u32 = 512;
-/// QUIC receive windows per substream and per connection, bytes. 4 MiB sustain 330 Mbit/s at a
-/// round trip of 100 ms.
-const QUIC_WINDOWS: (u32, u32) = (4 << 20, 6 << 20);
-/// Smallest window of a substream: a dozen packets.
-const QUIC_WINDOW_MIN: u32 = 16 << 10;
 
 /// Longest time to establish a connection, with its handshake. 10 s, as in libp2p: a silent peer,
 /// or one with another private network key, would otherwise block all further dials to it.
@@ -115,7 +108,7 @@ impl Guard {
     }
 
     /// Limits the QUIC receive window of a substream. Applies only to transports built afterwards,
-    /// because libp2p cannot change the windows of a running one.
+    /// because quinn cannot change the windows of a running one.
     pub fn limit_window(&self, bytes: Option<u64>) {
         self.rules().window = bytes;
     }
@@ -216,6 +209,9 @@ pub enum TransportFailure {
     /// The noise keys could not be derived from the identity.
     #[error("the identity key does not fit the Noise handshake: {0}")]
     Noise(#[from] noise::Error),
+    /// The identity could not sign a certificate.
+    #[error("the identity key does not fit the QUIC handshake: {0}")]
+    Quic(io::Error),
 }
 
 /// TCP, QUIC, DNS and, if `relayed`, the circuit relay client, for the given identity.
@@ -282,29 +278,19 @@ fn direct(
     };
     let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true));
     let Some(key) = psk else {
-        let mut config = quic::Config::new(keypair);
-        config.max_concurrent_stream_limit = QUIC_STREAMS_MAX;
-        (config.max_stream_data, config.max_connection_data) = quic_windows(guard.rules().window);
-        if !probes_mtu {
-            config = config.disable_path_mtu_discovery();
-        }
-        let quic = quic::tokio::Transport::new(config)
-            .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)));
+        let options = QuicOptions {
+            window_bytes: guard.rules().window,
+            probes_mtu,
+        };
+        let settings = QuicSettings::new(keypair, options).map_err(TransportFailure::Quic)?;
+        let quic = QuicTransport::new(settings, guard.traffic.quic_paths().clone());
+
         let both = upgraded(tcp, security).or_transport(quic);
         return Ok(both.map(|either, _| either.into_inner()).boxed());
     };
     let config = PnetConfig::new(key);
     let private = tcp.and_then(move |socket, _| config.handshake(socket));
     Ok(upgraded(private, security))
-}
-
-/// Receive windows of a substream and of a connection. The connection's window is larger, so that
-/// paced substreams cannot block control messages.
-fn quic_windows(limit: Option<u64>) -> (u32, u32) {
-    let stream = limit.and_then(|bytes| u32::try_from(bytes).ok());
-    let stream = stream.unwrap_or(u32::MAX);
-    let stream = stream.clamp(QUIC_WINDOW_MIN, QUIC_WINDOWS.0);
-    (stream, (12 * stream).min(QUIC_WINDOWS.1))
 }
 
 /// Adds Noise and yamux to a byte stream transport that has no use for TLS: circuits, whose relay

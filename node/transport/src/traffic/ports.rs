@@ -2,7 +2,7 @@
 //!
 //! When a process dies, its kernel resets its TCP connections, and the peers repair their overlays
 //! within a round trip. QUIC has no such signal: the connection just falls silent until heartbeats
-//! time out, 7 s later. The kernel does answer with ICMP *port unreachable*, but libp2p's socket
+//! time out, 7 s later. The kernel does answer with ICMP *port unreachable*, but QUIC's socket
 //! never sees that. So when payload stops arriving, we send one byte to the peer's port from a
 //! connected socket, which does. A refusal closes the connection. Delay and loss cannot cause one,
 //! so the check can be quick.
@@ -17,13 +17,13 @@
 use std::{
     future::pending,
     io,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::SocketAddr,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use futures::{FutureExt, future::BoxFuture};
-use libp2p::{Multiaddr, multiaddr::Protocol};
+use libp2p::Multiaddr;
 use opus_core::BoundedQueue;
 use tokio::{
     io::Interest,
@@ -32,7 +32,10 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use crate::task::lock;
+use crate::{
+    net::quic::{any_port_for, socket_address},
+    task::lock,
+};
 
 /// Shortest silence that causes a check.
 const SILENCE_MIN: Duration = Duration::from_millis(50);
@@ -83,7 +86,7 @@ impl Default for Ports {
 impl Ports {
     /// Watches a new connection, unless it is not over QUIC. The future ends if the peer dies.
     pub(super) fn watch(&self, remote: &Multiaddr) -> Option<(Arc<Pulse>, BoxFuture<'static, ()>)> {
-        let port = quic_port(remote)?;
+        let port = socket_address(remote)?;
         let pulse = Arc::new(Pulse::new(Instant::now()));
         let death = self.clone().wait_for_death(port, Arc::clone(&pulse));
         Some((pulse, death.boxed()))
@@ -93,7 +96,7 @@ impl Ports {
     /// `is_direct`: no router lies between this node and the address.
     pub(crate) async fn refusal_of_dial(&self, address: &Multiaddr, is_direct: bool) -> io::Error {
         let is_open = |port: &SocketAddr| lock(&self.open).iter().any(|open| open == port);
-        if let Some(port) = quic_port(address).filter(|port| is_direct || is_open(port)) {
+        if let Some(port) = socket_address(address).filter(|port| is_direct || is_open(port)) {
             // Most handshakes with such peers are complete by then.
             sleep(SILENCE_MIN / 2).await;
             if refuses(port, WAIT_MAX).await {
@@ -202,26 +205,12 @@ async fn refuses(port: SocketAddr, wait: Duration) -> bool {
 
 /// Sends one byte from a new socket, and waits for the error that it may cause.
 async fn send_byte(port: SocketAddr) -> io::Result<Option<io::Error>> {
-    let any = match port {
-        SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
-        SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
-    };
-    let socket = UdpSocket::bind(any).await?;
+    let socket = UdpSocket::bind(any_port_for(port)).await?;
     socket.connect(port).await?;
     socket.send(&[0]).await?;
     // Linux reports the error as such, and macOS as readability.
     socket.ready(Interest::ERROR | Interest::READABLE).await?;
     socket.take_error()
-}
-
-/// The UDP address of a direct QUIC address.
-fn quic_port(address: &Multiaddr) -> Option<SocketAddr> {
-    let mut parts = address.iter();
-    match (parts.next()?, parts.next()?, parts.next()?) {
-        (Protocol::Ip4(ip), Protocol::Udp(port), Protocol::QuicV1) => Some((ip, port).into()),
-        (Protocol::Ip6(ip), Protocol::Udp(port), Protocol::QuicV1) => Some((ip, port).into()),
-        _ => None,
-    }
 }
 
 #[cfg(test)]

@@ -132,7 +132,6 @@ impl Tester {
                     self.request = Some(request);
                     self.test = Some(is_alive(greet(stream), Arc::clone(&self.pulse)).boxed());
                 }
-                // libp2p's QUIC muxer panics if it is asked for a substream after an error.
                 Poll::Ready(Err(_)) => {
                     self.request = Some(request);
                     return Poll::Ready(());

@@ -25,7 +25,7 @@ use opus_core::{Machine, NodeId};
 use opus_fetch::{Spread, compat::Fetch};
 use opus_swarm::{
     frames,
-    meter::{Priority, Route},
+    meter::{Priority, Route, Transport::Yamux, Zone},
 };
 
 use super::{
@@ -46,6 +46,9 @@ const FETCH_REQUEST_MAX: usize = 512;
 const HEARTBEAT_MAX: usize = 256;
 /// Longest read or write of this node's own circuit that counts as control, and not as a tunnel.
 const CIRCUIT_CONTROL_MAX: usize = 1_024;
+
+/// Data from which a substream is worth the handshake of QUIC, which costs as much.
+const BUSY_BYTES: usize = 8 << 10;
 
 /// The part of another node's circuit that counts as control: its handshake, and then heartbeats.
 /// If these waited with the work for others, a busy relay would break up its members' cells.
@@ -97,6 +100,8 @@ struct Muxer {
 struct Substream {
     inner: Metered<SubstreamBox>,
     kind: StreamKind,
+    /// Over TCP between two machines: the data since the peer was last noted as busy.
+    tcp_bytes: Option<usize>,
     /// Present for a circuit of other nodes.
     upkeep: Option<Box<CircuitUpkeep>>,
     traffic: Traffic,
@@ -239,7 +244,9 @@ impl CircuitUpkeep {
 
 impl Muxer {
     fn wrap(&self, stream: SubstreamBox, is_inbound: bool) -> LocalExpiry<Substream> {
+        let is_tcp = self.route.transport == Yamux && self.route.zone != Zone::Loopback;
         LocalExpiry::new(Substream {
+            tcp_bytes: is_tcp.then_some(0),
             inner: Metered::new(stream, &self.traffic, self.route, Priority::Control),
             kind: StreamKind::Negotiating { is_inbound },
             upkeep: None,
@@ -299,6 +306,23 @@ impl StreamMuxer for Muxer {
     }
 }
 
+impl Substream {
+    fn count_data(&mut self, bytes: usize) {
+        let (Some(sum), Some(peer)) = (&mut self.tcp_bytes, self.peer) else {
+            return;
+        };
+        if self.kind.read_priority(bytes) != Priority::Local {
+            return;
+        }
+
+        *sum += bytes;
+        if *sum >= BUSY_BYTES {
+            *sum = 0;
+            self.traffic.note_busy_over_tcp(peer);
+        }
+    }
+}
+
 impl AsyncRead for Substream {
     fn poll_read(
         mut self: Pin<&mut Self>,
@@ -307,6 +331,7 @@ impl AsyncRead for Substream {
     ) -> Poll<io::Result<usize>> {
         let read = ready!(Pin::new(&mut self.inner).poll_read(cx, buf))?;
         self.inner.reads = self.kind.read_priority(read);
+        self.count_data(read);
         if let Some(pulse) = &self.pulse {
             pulse.on_read(self.kind.is_payload());
         }
@@ -339,6 +364,7 @@ impl AsyncWrite for Substream {
         }
         self.inner.writes = priority;
         let written = ready!(Pin::new(&mut self.inner).poll_write(cx, buf))?;
+        self.count_data(written);
         if kind == StreamKind::Circuit {
             self.upkeep.get_or_insert_default().count(written);
         }

@@ -104,6 +104,7 @@ pub(super) const ROOMS: &[Room] = &[
         "apps core dicast market model overlay probe relay site"),
     room("opus-tunnel", "behaviours/tunnel", Kind::Pure, "core site"),
     room("opus-swarm", "behaviours/swarm", Kind::Network, "core"),
+    room("opus-congestion", "node/congestion", Kind::Pure, "core"),
     room("opus-content", "node/content", Kind::Plain, "apps fetch ipc keys text"),
     room("opus-features", "node/features", Kind::Plain, ""),
     room("opus-places", "node/places", Kind::Plain, "core"),
@@ -116,11 +117,11 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-web", "node/web", Kind::Plain, "content fetch ipc places"),
     room("opus-config", "node/config", Kind::Network, "apps core ipc keys overlay site swarm text"),
     room("opus-transport", "node/transport", Kind::Network,
-        "config core dicast fetch ipc market model overlay probe relay site swarm"),
+        "config congestion core dicast fetch ipc market model overlay probe relay site swarm"),
     room("opus-poll", "node/poll", Kind::Network, "transport"),
     room("opus-runtime", "node/runtime", Kind::Network,
         "apps config core dicast fetch fuzz-targets ipc market model overlay probe relay site \
-         content keys member places poll stack swarm transport tunnel text"),
+         congestion content keys member places poll stack swarm transport tunnel text"),
     room("opus-node", "node", Kind::Network,
         "apps config content core features fetch fuzz-targets harness member \
          ipc keys market model probe relay runtime samples \

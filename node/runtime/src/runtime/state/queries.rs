@@ -351,7 +351,7 @@ impl Core {
         let path = opus_swarm::node_id(&peer).and_then(|id: NodeId| self.ctx.probe().path(now, id));
         let ping_ms = link.ping.map(|rtt| rtt.as_secs_f64() * 1_000.0);
         let probed_ms = path.map(|path| f64::from(path.rtt_smoothed_us) / 1_000.0);
-        let sent = path.filter(|path| path.sent > 0);
+        let quic = self.ctx.guard.traffic().quic_paths().towards(peer);
         // The direct connection is in use if there is one.
         let newest = link.direct().last();
         let newest = newest.or_else(|| link.connections.values().next_back());
@@ -361,7 +361,7 @@ impl Core {
             relayed: link.direct().next().is_none(),
             address,
             rtt_ms: probed_ms.or(ping_ms),
-            loss: sent.map(|path| f64::from(path.lost) / f64::from(path.sent)),
+            loss: quic.and_then(|path| path.loss),
             version: link.version.clone(),
         }
     }

@@ -1,0 +1,82 @@
+//! Turns the packet counters of a connection into its recent share of lost packets.
+
+use std::time::Duration;
+
+use opus_core::Time;
+
+/// The weight of a packet falls to 1/e in this time.
+const MEMORY: Duration = Duration::from_secs(5);
+
+/// A quiet connection remembers this many packets, however old they are.
+const REMEMBERED_MIN: f64 = 100.0;
+
+/// Fewer packets say nothing.
+const EVIDENCE_MIN: f64 = 20.0;
+
+/// Packets since the start of a connection.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PacketTotals {
+    pub sent: u64,
+    pub lost: u64,
+}
+
+/// The recent loss of one connection.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LossGauge {
+    updated_at: Time,
+    totals: PacketTotals,
+    sent: f64,
+    lost: f64,
+}
+
+impl LossGauge {
+    pub fn update(&mut self, now: Time, totals: PacketTotals) {
+        let faded = libm::exp(-now.since(self.updated_at).div_duration_f64(MEMORY));
+        let kept = faded.max(REMEMBERED_MIN / self.sent.max(REMEMBERED_MIN));
+
+        self.sent = kept * self.sent + totals.sent.saturating_sub(self.totals.sent) as f64;
+        self.lost = kept * self.lost + totals.lost.saturating_sub(self.totals.lost) as f64;
+        self.totals = totals;
+        self.updated_at = now;
+    }
+
+    /// From 0 to 1, once enough packets were sent.
+    pub fn share(&self) -> Option<f64> {
+        (self.sent >= EVIDENCE_MIN).then(|| (self.lost / self.sent).min(1.0))
+    }
+
+    /// The number of packets on which the share rests.
+    pub const fn packets(&self) -> f64 {
+        self.sent
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn follows_a_change_of_loss_within_fifteen_seconds() {
+        let mut gauge = LossGauge::default();
+        for second in 0..=75_u64 {
+            let totals = PacketTotals {
+                sent: 500 * second,
+                lost: 100 * second.saturating_sub(60),
+            };
+            gauge.update(Time::from_secs(second), totals);
+        }
+
+        assert!((0.18..0.2).contains(&gauge.share().unwrap()));
+    }
+
+    #[test]
+    fn quiet_connection_collects_its_evidence_slowly() {
+        let mut gauge = LossGauge::default();
+
+        gauge.update(Time::ZERO, PacketTotals { sent: 10, lost: 5 });
+        assert_eq!(gauge.share(), None);
+
+        gauge.update(Time::from_secs(600), PacketTotals { sent: 20, lost: 5 });
+        assert_eq!(gauge.share(), Some(0.25));
+    }
+}

@@ -1,0 +1,76 @@
+//! Passes quinn's acknowledgements and losses to [`opus_congestion::Controller`].
+
+use std::{
+    any::Any,
+    sync::Arc,
+    time::{Instant, UNIX_EPOCH},
+};
+
+use opus_congestion::{Ack, Controller};
+use opus_core::Time;
+use quinn::congestion::{self, ControllerFactory};
+use quinn_proto::RttEstimator;
+
+#[derive(Debug)]
+pub(super) struct RateControllers;
+
+#[derive(Clone, Debug)]
+struct RateController {
+    controller: Controller,
+    created: Instant,
+    /// The same moment by the wall clock, so that several nodes on one line drain it together.
+    created_at: Time,
+}
+
+impl ControllerFactory for RateControllers {
+    fn build(self: Arc<Self>, now: Instant, _mtu: u16) -> Box<dyn congestion::Controller> {
+        let created_at = Time::ZERO + UNIX_EPOCH.elapsed().unwrap_or_default();
+        Box::new(RateController {
+            controller: Controller::new(created_at),
+            created: now,
+            created_at,
+        })
+    }
+}
+
+impl RateController {
+    fn time(&self, instant: Instant) -> Time {
+        self.created_at + instant.saturating_duration_since(self.created)
+    }
+}
+
+impl congestion::Controller for RateController {
+    fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, _: bool, _: &RttEstimator) {
+        let sent_at = self.time(sent);
+        self.controller
+            .on_ack(self.time(now), Ack { sent_at, bytes });
+    }
+
+    fn on_congestion_event(&mut self, now: Instant, _: Instant, is_persistent: bool, lost: u64) {
+        if is_persistent {
+            self.controller.on_outage(self.time(now));
+        } else if lost == 0 {
+            self.controller.on_mark();
+        } else {
+            self.controller.on_loss(lost);
+        }
+    }
+
+    fn on_mtu_update(&mut self, _: u16) {}
+
+    fn window(&self) -> u64 {
+        self.controller.window()
+    }
+
+    fn clone_box(&self) -> Box<dyn congestion::Controller> {
+        Box::new(self.clone())
+    }
+
+    fn initial_window(&self) -> u64 {
+        Controller::FIRST_WINDOW
+    }
+
+    fn into_any(self: Box<Self>) -> Box<dyn Any> {
+        self
+    }
+}

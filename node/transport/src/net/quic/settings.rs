@@ -1,0 +1,145 @@
+//! The limits, timeouts and keys of QUIC, and the sockets that use them.
+
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+
+use libp2p::identity::Keypair;
+use quinn::{
+    ClientConfig, Endpoint, EndpointConfig, ServerConfig, TokioRuntime, TransportConfig, VarInt,
+    crypto::rustls::{QuicClientConfig, QuicServerConfig},
+};
+use ring::hmac;
+use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
+use socket2::{Domain, Socket, Type};
+
+use super::congestion::RateControllers;
+use crate::net::tls::Tls;
+
+/// Maximum streams per connection, as in yamux. Each circuit takes one.
+const STREAMS_MAX: u32 = 512;
+
+/// Bounds of a substream's receive window: a dozen packets, and 330 Mbit/s at 100 ms.
+const STREAM_WINDOW_MIN: u32 = 16 << 10;
+const STREAM_WINDOW_MAX: u32 = 4 << 20;
+const CONNECTION_WINDOW_MAX: u32 = 6 << 20;
+
+/// As in all releases. The lower timeout of the two ends applies.
+const IDLE_TIMEOUT_MS: u32 = 10_000;
+const KEEP_ALIVE: Duration = Duration::from_secs(5);
+
+/// All peers share a socket, and Linux's default holds 8 ms at 200 Mbit/s.
+const RECEIVE_BUFFER_BYTES: usize = 2 << 20;
+
+/// Handshakes that wait for the swarm, and their bytes. Overflow: the packets are dropped.
+const WAITING_MAX: usize = 1_024;
+const WAITING_BYTES_MAX: u64 = 4 << 20;
+
+/// libp2p's label, so that an upgraded node can reset the connections of its previous run.
+const RESET_KEY_LABEL: &[u8] = b"libp2p quic stateless reset key";
+
+/// What the owner's limits change.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::net) struct QuicOptions {
+    /// Limits the receive window of a substream.
+    pub(in crate::net) window_bytes: Option<u64>,
+    pub(in crate::net) probes_mtu: bool,
+}
+
+#[derive(Debug)]
+pub(in crate::net) struct QuicSettings {
+    endpoint: EndpointConfig,
+    client: ClientConfig,
+    server: ServerConfig,
+}
+
+impl QuicSettings {
+    pub(in crate::net) fn new(keypair: &Keypair, options: QuicOptions) -> io::Result<Self> {
+        let tls = Tls::for_quic(keypair).map_err(io::Error::other)?;
+        let transport = Arc::new(transport_config(options));
+
+        let crypto = QuicClientConfig::with_initial(tls.client, initial_suite());
+        let mut client = ClientConfig::new(Arc::new(crypto.map_err(io::Error::other)?));
+        client.transport_config(Arc::clone(&transport));
+
+        let crypto = QuicServerConfig::with_initial(tls.server, initial_suite());
+        let mut server = ServerConfig::with_crypto(Arc::new(crypto.map_err(io::Error::other)?));
+        server.transport_config(transport);
+        server.max_incoming(WAITING_MAX);
+        server.incoming_buffer_size_total(WAITING_BYTES_MAX);
+        // The meter and the operator's lists judge a connection by its first address.
+        server.migration(false);
+
+        let mut endpoint = EndpointConfig::default();
+        endpoint.supported_versions(vec![1]);
+        if let Some(secret) = keypair.derive_secret(RESET_KEY_LABEL) {
+            endpoint.reset_key(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, &secret)));
+        }
+
+        Ok(Self {
+            endpoint,
+            client,
+            server,
+        })
+    }
+
+    /// An endpoint that dials and accepts.
+    pub(super) fn bind_listener(&self, local: SocketAddr) -> io::Result<Endpoint> {
+        self.bind(local, Some(self.server.clone()))
+    }
+
+    /// An endpoint that accepts no connections.
+    pub(super) fn bind_dialler(&self, local: SocketAddr) -> io::Result<Endpoint> {
+        self.bind(local, None)
+    }
+
+    fn bind(&self, local: SocketAddr, server: Option<ServerConfig>) -> io::Result<Endpoint> {
+        let socket = Socket::new(Domain::for_address(local), Type::DGRAM, None)?;
+        if local.is_ipv6() {
+            // IPv4 has its own listener at the same port.
+            socket.set_only_v6(true)?;
+        }
+        if let Err(error) = socket.set_recv_buffer_size(RECEIVE_BUFFER_BYTES) {
+            tracing::debug!(%error, "QUIC keeps the system's receive buffer");
+        }
+        socket.bind(&local.into())?;
+
+        let runtime = Arc::new(TokioRuntime);
+        let mut endpoint = Endpoint::new(self.endpoint.clone(), server, socket.into(), runtime)?;
+        endpoint.set_default_client_config(self.client.clone());
+        Ok(endpoint)
+    }
+}
+
+/// QUIC prescribes this cipher for the first packets, whichever one the handshake chooses.
+fn initial_suite() -> rustls::quic::Suite {
+    let suite = TLS13_AES_128_GCM_SHA256.tls13();
+    let suite = suite.and_then(rustls::Tls13CipherSuite::quic_suite);
+    suite.expect("ring implements this suite for QUIC")
+}
+
+fn transport_config(options: QuicOptions) -> TransportConfig {
+    let limit = options
+        .window_bytes
+        .and_then(|bytes| u32::try_from(bytes).ok());
+    let stream_window = limit
+        .unwrap_or(u32::MAX)
+        .clamp(STREAM_WINDOW_MIN, STREAM_WINDOW_MAX);
+    // It is larger, so that paced substreams cannot block control messages.
+    let connection_window = (12 * stream_window).min(CONNECTION_WINDOW_MAX);
+
+    let mut config = TransportConfig::default();
+    config
+        .congestion_controller_factory(Arc::new(RateControllers))
+        .stream_receive_window(stream_window.into())
+        .receive_window(connection_window.into())
+        .max_concurrent_bidi_streams(STREAMS_MAX.into())
+        .max_concurrent_uni_streams(VarInt::from_u32(0))
+        .datagram_receive_buffer_size(None)
+        .max_idle_timeout(Some(VarInt::from_u32(IDLE_TIMEOUT_MS).into()))
+        .keep_alive_interval(Some(KEEP_ALIVE))
+        .allow_spin(false);
+
+    if !options.probes_mtu {
+        config.mtu_discovery_config(None);
+    }
+    config
+}
