@@ -12,7 +12,7 @@ use opus_core::NodeId;
 /// except for the age.
 ///
 /// Direct connections come first. Then comes QUIC, whose window survives random loss, except within
-/// one machine. Then come those dialled by the smaller identity, and then older ones. Released
+/// a LAN. Then come those dialled by the smaller identity, and then older ones. Released
 /// nodes ignore the transport, so each direction may use its own connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
@@ -47,7 +47,7 @@ impl Rank {
 pub fn is_slowed_by_loss(end: &ConnectedPoint) -> bool {
     let is_safe = |part: Protocol<'_>| {
         part == Protocol::QuicV1
-            || matches!(part, Protocol::Ip4(ip) if ip.is_loopback())
+            || matches!(part, Protocol::Ip4(ip) if ip.is_loopback() || ip.is_private())
             || matches!(part, Protocol::Ip6(ip) if ip.is_loopback())
     };
     end.is_relayed() || !end.get_remote_address().iter().any(is_safe)
@@ -183,8 +183,8 @@ mod tests {
     }
 
     #[test]
-    fn prefers_quic_to_older_tcp_except_on_loopback() {
-        for (ip, prefers_quic) in [("203.0.113.1", true), ("127.0.0.1", false)] {
+    fn prefers_quic_to_older_tcp_except_in_a_lan() {
+        for (ip, prefers_quic) in [("203.0.113.1", true), ("10.0.0.1", false)] {
             let tcp = dialled(&format!("/ip4/{ip}/tcp/1"), Endpoint::Dialer);
             let quic = accepted(&format!("/ip4/{ip}/udp/1/quic-v1"));
 

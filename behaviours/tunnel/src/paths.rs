@@ -219,12 +219,14 @@ impl<Id: Copy + Ord> Paths<Id> {
         connections: &[Connection<Id>],
         actions: &mut Vec<PathAction<Id>>,
     ) {
-        if self
-            .connection(lane)
-            .is_some_and(|it| !connections.contains(&it))
-        {
-            session.clear_slot(lane);
+        if let Some((current, _)) = &mut self.lanes[lane.index()] {
+            match connections.iter().find(|other| other.id == current.id) {
+                // A connection over QUIC can turn out to be local.
+                Some(same) => current.carrier = same.carrier,
+                None => session.clear_slot(lane),
+            }
         }
+
         let mut better = connections.to_vec();
         better.retain(|&it| self.prefers(now, session, lane, it));
         better.sort_by_key(|it| rank(lane, it.carrier));

@@ -133,21 +133,24 @@ impl Controller {
         self.delays.on_round(&round);
         self.loss.add(&round);
 
-        let is_full = round.bytes_in_flight(now) >= USED_SHARE_MIN * (self.window - PACKET_BYTES);
-        let is_lossy = round.lost_bytes > 0.0 && self.loss.share() > HEAVY_LOSS;
-        let is_overloaded = is_full && (is_lossy || round.is_marked);
-        let is_congested = is_overloaded || (is_full && self.has_queue(now, &round));
-        if is_congested {
+        let is_lossy =
+            round.is_marked || (round.lost_bytes > 0.0 && self.loss.share() > HEAVY_LOSS);
+        let is_strained = is_lossy || self.has_queue(now, &round);
+        let in_flight = round.bytes_in_flight(now);
+        let is_full = in_flight >= USED_SHARE_MIN * (self.window - PACKET_BYTES);
+        if is_full && is_strained {
             self.congested_at = Some(now);
         }
 
+        // A program with a window of its own may never fill one that stems from a faster past.
+        let is_busy = is_full || in_flight > Self::FIRST_WINDOW as f64;
         let rate = round.bytes_per_s(now);
-        if rate > self.rate() || (is_congested && !round.is_held_back) {
+        if rate > self.rate() || (is_busy && is_strained && !round.is_held_back) {
             self.rates.rotate_right(1);
             self.rates[0] = rate;
         }
 
-        self.caution = if is_overloaded {
+        self.caution = if is_full && is_lossy {
             1.0
         } else {
             (self.caution - CAUTION_STEP).max(0.0)

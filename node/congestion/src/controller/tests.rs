@@ -45,6 +45,19 @@ fn mark_lowers_a_full_window_and_a_single_loss_does_not() {
 }
 
 #[test]
+fn heavy_loss_lowers_a_window_that_the_program_never_fills() {
+    let mut path = Path::after_a_megabyte_per_second();
+    path.deliver(2_000_000);
+
+    for _ in 0..30 {
+        path.controller.on_loss(50_000);
+        path.deliver(50_000);
+    }
+
+    assert!(path.controller.window() < 50_000);
+}
+
+#[test]
 fn window_stays_within_bounds_for_any_input() {
     let mut rng = Seed::new(test_seed(1)).rng();
     let mut now = Time::ZERO;

@@ -386,8 +386,15 @@ impl PathControl<'_> {
         if ip_of(&address).is_some() {
             addresses.retain(|it| ip_of(it) == ip_of(&address));
         }
+
+        // Two dials over QUIC make two connections, which both ends must rank alike.
+        let role = if carrier.is_quic() {
+            Endpoint::Dialer
+        } else {
+            role_override
+        };
         if !self.ctx.guard.traffic().is_narrow() {
-            self.dial(peer_id(&peer), RedialStep::Add, addresses, role_override);
+            self.dial(peer_id(&peer), RedialStep::Add, addresses, role);
         }
     }
 

@@ -52,6 +52,8 @@ pub(super) struct PeerConnection {
 pub(super) struct ConnectedPeer {
     pub(super) connections: FlatMap<ConnectionId, PeerConnection>,
     pub(super) ping: Option<Duration>,
+    /// The least ping so far, which no queue has lengthened.
+    pub(super) ping_min: Option<Duration>,
     pub(super) upgrade: QuicUpgrade,
     pub(super) version: String,
     /// Whether identify named dicast among its protocols.
@@ -68,7 +70,10 @@ impl ConnectedPeer {
     /// Whether to dial QUIC, given that the peer is busy.
     pub(super) fn wants_quic(&self, now: Time) -> bool {
         let has_quic = self.direct().any(|end| is_quic(&end.address));
-        !has_quic && self.ping.is_some_and(|rtt| self.upgrade.is_due(now, rtt))
+        !has_quic
+            && self
+                .ping_min
+                .is_some_and(|rtt| self.upgrade.is_due(now, rtt))
     }
 
     pub(super) fn direct(&self) -> impl Iterator<Item = &PeerConnection> {

@@ -186,6 +186,7 @@ impl Core {
             Ok(rtt) => {
                 if let Some(link) = self.ctx.peers.get_mut(&event.peer) {
                     link.ping = Some(*rtt);
+                    link.ping_min = Some(link.ping_min.unwrap_or(*rtt).min(*rtt));
                 }
             }
             Err(ping::Failure::Unsupported) => {}
