@@ -193,7 +193,10 @@ impl Transfers {
 
 impl Sender {
     fn receive(&mut self, now: Time) {
-        while let Some(packet) = self.in_flight.pop_front_if(|packet| packet.known_at <= now) {
+        while let Some(&packet) = self.in_flight.front()
+            && packet.known_at <= now
+        {
+            self.in_flight.pop_front();
             self.rtt = (7 * self.rtt + now.since(packet.sent_at)) / 8;
 
             let ack = Ack {

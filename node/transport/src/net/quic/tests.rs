@@ -49,16 +49,16 @@ async fn measures_a_path_while_its_connection_is_open() {
 #[tokio::test]
 async fn closed_connection_fails_each_request_for_a_substream() {
     let mut link = connect(&mut ours(), &mut ours(), PortUse::Reuse).await;
-    link.dialled.close().await.unwrap();
+    link.outbound.close().await.unwrap();
 
     for _ in 0..2 {
         assert!(
-            poll_fn(|cx| link.accepted.poll_inbound_unpin(cx))
+            poll_fn(|cx| link.inbound.poll_inbound_unpin(cx))
                 .await
                 .is_err()
         );
         assert!(
-            poll_fn(|cx| link.accepted.poll_outbound_unpin(cx))
+            poll_fn(|cx| link.inbound.poll_outbound_unpin(cx))
                 .await
                 .is_err()
         );
@@ -95,8 +95,8 @@ struct Node {
 }
 
 struct Link {
-    dialled: StreamMuxerBox,
-    accepted: StreamMuxerBox,
+    outbound: StreamMuxerBox,
+    inbound: StreamMuxerBox,
     observed: Multiaddr,
 }
 
@@ -136,13 +136,13 @@ async fn connect(dialler: &mut Node, listener: &mut Node, port_use: PortUse) -> 
 
     let event = listener.transport.next().await.unwrap();
     let (upgrade, observed) = event.into_incoming().unwrap();
-    let (dialler_id, accepted) = upgrade.await.unwrap();
-    let (listener_id, dialled) = dial.await.unwrap().unwrap();
+    let (dialler_id, inbound) = upgrade.await.unwrap();
+    let (listener_id, outbound) = dial.await.unwrap().unwrap();
 
     assert_eq!((dialler_id, listener_id), (dialler.id, listener.id));
     Link {
-        dialled,
-        accepted,
+        outbound,
+        inbound,
         observed,
     }
 }
@@ -163,7 +163,7 @@ impl Node {
 impl Link {
     async fn transfer(&mut self) {
         let sent: Vec<u8> = (0..=250).cycle().take(300_000).collect();
-        let mut writer = poll_fn(|cx| self.dialled.poll_outbound_unpin(cx))
+        let mut writer = poll_fn(|cx| self.outbound.poll_outbound_unpin(cx))
             .await
             .unwrap();
         writer.write_all(&sent).await.unwrap();
@@ -171,7 +171,7 @@ impl Link {
         writer.close().await.expect("closing twice is harmless");
 
         let mut received = Vec::new();
-        let mut reader = poll_fn(|cx| self.accepted.poll_inbound_unpin(cx))
+        let mut reader = poll_fn(|cx| self.inbound.poll_inbound_unpin(cx))
             .await
             .unwrap();
         reader.read_to_end(&mut received).await.unwrap();
