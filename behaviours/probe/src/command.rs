@@ -50,12 +50,29 @@ pub enum Command {
         /// Outcome of the frames.
         frames: Frames,
     },
+    /// Reports what the transport has measured on a monitored link. Send it once a second.
+    Transport {
+        /// The far end.
+        peer: NodeId,
+        /// `None` if the transport measures nothing.
+        sample: Option<TransportSample>,
+    },
     /// Sets the prior for links with few samples: the median of the overlay's links.
     Prior(Prior),
     /// Replaces [`crate::Config::epoch`] after the system clock was corrected.
     Clock(Duration),
     /// Sets the topology hints for this node's link states. Keeps the first eight public ones.
     Hints(Vec<Hint>),
+}
+
+/// The measurements of QUIC. They replace those of the probes, which wait for the repair of each
+/// earlier packet, and so take random loss for outages.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct TransportSample {
+    /// The smoothed round trip.
+    pub rtt: Duration,
+    /// The share of recent packets that were lost.
+    pub loss: f64,
 }
 
 /// Outcome of the frames first sent over a link in one slot.
@@ -94,6 +111,13 @@ pub enum Event {
         peer: NodeId,
         /// Its new state.
         liveness: Liveness,
+    },
+    /// A monitored link that has worked brings no replies. Repeats each second.
+    Unanswered {
+        /// The far end.
+        peer: NodeId,
+        /// Counts these events, from 1.
+        seconds: u32,
     },
     /// Link states to publish to the overlay. Emitted when a value changes by 10 %, at most once
     /// per second, and at least every 6 s.

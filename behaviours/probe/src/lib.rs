@@ -69,7 +69,7 @@ mod watch;
 mod wire;
 
 pub use crate::{
-    command::{Command, Estimate, Event, Frames, PathStats, Refusal},
+    command::{Command, Estimate, Event, Frames, PathStats, Refusal, TransportSample},
     config::{Config, DatagramConfig, MeasureConfig},
     machine::Probe,
     wire::Message,

@@ -3,7 +3,7 @@
 //! Counts decay with mean lifetimes of 1 s, 30 s and 10 min. The longest window has the least
 //! noise, and its upper 90 % bound is the value for planning. A shorter window replaces it as soon
 //! as its estimate is significantly higher. Plans thus react to a degraded link within seconds, but
-//! trust a recovered one only after minutes.
+//! trust a recovered one only after minutes. Only a broken link starts afresh after 30 good seconds.
 
 use std::time::Duration;
 
@@ -29,6 +29,11 @@ const SIGNIFICANCE: f64 = 0.01;
 /// additions.
 const DECAY_INTERVAL: Duration = Duration::from_millis(100);
 
+/// A link counts as broken above this share of lost pairs, and as mended after 30 s without one.
+/// Chance would explain such a run in one of 500 cases.
+const BROKEN_SHARE: f64 = 0.05;
+const MENDED_PAIRS: u32 = 120;
+
 /// Loss and outage of one link.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct LossRates {
@@ -48,6 +53,8 @@ pub struct Losses {
     decayed_at: Time,
     /// Whether the last pair or batch was lost entirely.
     out: bool,
+    /// Pairs since the last one that was lost entirely.
+    good_pairs: u32,
 }
 
 impl Losses {
@@ -56,6 +63,15 @@ impl Losses {
         self.decay(now);
         self.fresh.add_pair(first, second, self.out);
         self.out = !first && !second;
+
+        self.good_pairs = if self.out {
+            0
+        } else {
+            self.good_pairs.saturating_add(1)
+        };
+        if self.good_pairs == MENDED_PAIRS && self.windows[0].lost_pair_share() > BROKEN_SHARE {
+            *self = Self::default();
+        }
     }
 
     /// Counts frames by their acknowledgements.

@@ -412,6 +412,11 @@ impl Machine for Probe {
             Input::Command(Command::Monitor(peer)) => self.on_monitor(now, peer),
             Input::Command(Command::Unmonitor(peer)) => self.on_unmonitor(peer),
             Input::Command(Command::Frames { peer, frames }) => self.on_frames(now, peer, frames),
+            Input::Command(Command::Transport { peer, sample }) => {
+                if let Some(link) = self.monitor.get_mut(peer) {
+                    link.on_transport(sample);
+                }
+            }
             Input::Command(Command::Clock(epoch)) => self.on_clock(now, epoch),
             Input::Command(Command::Prior(prior)) => self.monitor.set_prior(prior),
             Input::Command(Command::Hints(hints)) => self.monitor.set_hints(hints),

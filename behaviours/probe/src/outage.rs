@@ -159,6 +159,11 @@ impl SendCounts {
         }
     }
 
+    /// The share of pairs that were lost entirely.
+    pub(crate) fn lost_pair_share(&self) -> f64 {
+        self.both_lost / self.firsts.max(1.0)
+    }
+
     /// Posterior distribution of the loss.
     pub fn loss(&self, prior: Prior) -> Beta {
         let (hits, misses) = (prior.loss, 1.0 - prior.loss);

@@ -67,8 +67,6 @@ pub(crate) struct Outputs {
     pub(crate) deliveries: VecDeque<Delivery>,
     /// Bounded like `events`.
     pub(crate) notices: VecDeque<Notice>,
-    /// The neighbour whose link was last found to stall.
-    pub(crate) stalled: Option<NodeId>,
 }
 
 impl Outputs {

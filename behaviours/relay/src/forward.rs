@@ -26,7 +26,7 @@ use crate::{
     used_sequences::UsedSequences,
 };
 
-pub use self::transmit::Purpose;
+pub use self::transmit::{ParallelBatch, Purpose};
 
 mod early;
 mod line;
@@ -208,7 +208,7 @@ impl Forward {
             self.early.keep(now, from, &header, frame, transit);
             return FrameResult::Dropped;
         }
-        self.watch_timing(now, peer, &header, &frame, transit);
+        self.doubt_clock(now, peer, transit);
         self.dispatch_frame(now, at, peer, &header, frame, transit)
     }
 

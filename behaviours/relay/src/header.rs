@@ -43,9 +43,8 @@ pub(crate) const DELAY_ACK: u8 = 1;
 pub(crate) const PARALLEL: u8 = 2;
 /// Hop flag in byte 17: a kept frame of a timed flow, sent on request. `left` gives its age.
 pub(crate) const KEPT: u8 = 4;
-/// Hop flag in byte 17: the frame repeats one that another connection carries.
-pub(crate) const COPY: u8 = 8;
-/// Position of a complete frame's [`DelayBound`] in byte 17, above the hop flags.
+/// Position of a complete frame's [`DelayBound`] in byte 17, above the hop flags. Released nodes
+/// use the flag 8.
 const DELAY_BOUND_SHIFT: u32 = 4;
 /// The smallest [`DelayBound`]. The largest is 8 s.
 const DELAY_BOUND_MIN_US: u64 = 250;
@@ -287,11 +286,6 @@ pub(crate) fn is_midstream(body: &[u8]) -> bool {
 /// Whether `body` is a kept frame that was sent on request.
 pub(crate) fn is_kept(body: &[u8]) -> bool {
     body.get(13).is_some_and(|flags| flags & KEPT != 0)
-}
-
-/// Whether `body` repeats a frame that another connection carries.
-pub(crate) fn is_copy(body: &[u8]) -> bool {
-    body.get(13).is_some_and(|flags| flags & COPY != 0)
 }
 
 /// Whether the sender of `body` permits a delayed acknowledgement.

@@ -9,7 +9,7 @@
 //! An idle node sends nothing.
 //!
 //! Weakness: a line with fair queueing hides its queue from the witnesses. It counts as full only
-//! when several peers have a backlog, which heavy loss can also cause.
+//! when several peers have a backlog. Over TCP, random loss can also cause that.
 
 mod estimate;
 mod pace;
@@ -61,7 +61,7 @@ pub enum LineCommand {
 /// The driver's counters of the upload to peers beyond the line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Uploaded {
-    /// All bytes on the wire, frames included.
+    /// All bytes on the wire, frames included. Over QUIC, only the acknowledged ones.
     pub bytes: u64,
     /// Number of times that a sender waited for one of the owner's limits.
     pub limit_waits: u64,
@@ -209,13 +209,20 @@ impl LineMeter {
         report: Report,
     ) {
         let has_backlog = peers.get(at).has_frames() || self.pads(at);
+        let is_ordered = !peers.get(at).ready.is_empty() || self.pads(at);
         let Some(link) = peers.link_mut(at) else {
             return;
         };
         let was_blocked = link.room() == 0;
         let is_first = !link.answers();
         link.has_base |= !self.is_suspect;
-        let acked = link.on_report(now, report, self.queueing);
+        let mut acked = link.on_report(now, report, self.queueing, is_ordered);
+        if acked > 0
+            && let Some(carried) = link.take_carried()
+        {
+            acked = carried;
+            self.other.frame_bytes += carried;
+        }
         let round_trip = link.round_trip();
         let transport_waits = link.has_backlog() && !link.is_drained();
         if !link.is_drained() {
@@ -240,10 +247,7 @@ impl LineMeter {
             let mut observation = self.observe(now, acked, busy, has_backlog);
             // A large window takes a whole burst. Without a queue, loss may be what delays it.
             observation.has_backlog |= transport_waits && observation.is_congested;
-            let waiting = self
-                .links
-                .iter()
-                .filter(|&&at| peers.link(at).is_some() && peers.get(at).has_frames());
+            let waiting = self.links.iter().filter(|&&at| waits_for_path(peers, at));
             observation.waiting = waiting.count();
             let is_drained = !has_backlog && links().all(LineLink::is_drained);
             self.estimator
@@ -370,6 +374,17 @@ impl LineMeter {
             pace: self.pace.rate(),
         }
     }
+}
+
+/// Whether frames wait for `at`, and not merely for a slow reader or for the repair of random loss.
+fn waits_for_path(peers: &Peers, at: PeerIndex) -> bool {
+    let is_strained = |link: &LineLink| {
+        link.path
+            .as_ref()
+            .is_none_or(|path| path.counts.is_strained)
+    };
+
+    peers.link(at).is_some_and(is_strained) && peers.get(at).has_frames()
 }
 
 impl OtherTraffic {

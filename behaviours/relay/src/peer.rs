@@ -5,7 +5,6 @@ mod losses;
 pub(crate) mod queueing;
 mod receiver;
 mod sender;
-pub(crate) mod stalls;
 pub(crate) mod table;
 
 use std::{collections::VecDeque, time::Duration};
@@ -161,6 +160,11 @@ impl RelayPeer {
         let is_long = now - since > STRAY_TIME_MAX;
         self.conduct.stray = (!is_long).then_some(StrayRun { since, last: now });
         is_long
+    }
+
+    /// Whether the channel runs over QUIC, which repairs a lost packet in about a round trip.
+    pub(crate) fn repairs(&self) -> bool {
+        self.line.as_ref().is_some_and(|link| link.path.is_some())
     }
 
     pub(crate) fn has_work(&self) -> bool {

@@ -138,6 +138,17 @@ impl Queue {
         self.frames.iter()
     }
 
+    pub(crate) fn first_deadline(&self) -> Option<Time> {
+        self.frames.front().map(|item| item.expires)
+    }
+
+    /// Whether the newest entry is a copy of `frame`. All copies share their bytes.
+    pub(crate) fn ends_with(&self, frame: &Bytes) -> bool {
+        self.frames
+            .back()
+            .is_some_and(|item| item.frame.as_ptr() == frame.as_ptr())
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.frames.is_empty()
     }

@@ -64,6 +64,8 @@ pub(crate) struct PlanRouter {
     followed: Option<u64>,
     /// Whether this node has resigned from all known plans.
     resigned: bool,
+    /// Whether frames have expired since a plan last delivered one. The tree must then serve.
+    is_starved: bool,
     /// Enforces the plan's frame rate.
     bucket: Bucket,
     /// Frames that can still be retransmitted.
@@ -95,6 +97,7 @@ impl PlanRouter {
             newest: 0,
             followed: None,
             resigned: false,
+            is_starved: false,
             bucket: Bucket::new(1, 1),
             kept: RetransmitBuffer::default(),
             retries: RetryBudget::default(),
@@ -184,11 +187,23 @@ impl PlanRouter {
 
     /// Wire epochs of the plans that serve this node in place of the tree.
     pub(crate) fn serving(&self, now: Time) -> impl Iterator<Item = u16> {
-        let serving = move |part: &&PlanPart| part.serves && part.until > now;
+        let serving = move |part: &&PlanPart| part.serves && part.until > now && !self.is_starved;
         self.parts
             .iter()
             .filter(serving)
             .map(|part| wire_epoch(part.epoch))
+    }
+
+    /// Records that frames have expired and none has arrived. Returns whether a plan had served.
+    pub(crate) fn starve(&mut self, now: Time) -> bool {
+        let was_served = self.serving(now).next().is_some();
+        self.is_starved = true;
+
+        was_served
+    }
+
+    pub(crate) const fn is_starved(&self) -> bool {
+        self.is_starved
     }
 
     /// Whether to forward a copy by plan: its epoch is known, or a plan lists its sender. A frame
@@ -537,10 +552,12 @@ fn send(
     stats: &mut FlowStats,
 ) -> AckMode {
     let to = part.outbound[link].peer;
-    let ack_mode = if part.retransmits {
-        part.ack_mode(link, ctx.now, item.expires)
-    } else {
+    let ack_mode = if !part.retransmits {
         AckMode::Immediate
+    } else if ctx.peers.get(to).repairs() && part.has_patience(link, ctx.now, item.expires) {
+        AckMode::Patient
+    } else {
+        part.ack_mode(link, ctx.now, item.expires)
     };
     let item = Queued {
         delay_ack: ack_mode != AckMode::Immediate,

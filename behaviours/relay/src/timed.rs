@@ -261,6 +261,10 @@ impl Timed {
                 continue;
             }
             let peer = ctx.peers.get_mut(target);
+            // A second copy behind that of the plan gains nothing on a link that repairs losses.
+            if peer.repairs() && peer.timed.ends_with(&item.frame) {
+                continue;
+            }
             if !peer.up || !item.fits(ctx.now, peer.delay) {
                 self.stats.dropped += 1;
                 continue;
@@ -427,8 +431,9 @@ impl Timed {
         sinks: &mut [LocalSink],
     ) -> bool {
         let is_planned = self.route.as_mut().is_some_and(|route| route.on_tick(ctx));
-        let has_pending =
-            self.report_counts(ctx) | self.recent.expire(ctx) | self.serve_kept(ctx, sinks);
+        let has_pending = self.report_counts(ctx, !sinks.is_empty())
+            | self.recent.expire(ctx)
+            | self.serve_kept(ctx, sinks);
         self.announce_top(ctx, targets) || is_planned || has_pending
     }
 

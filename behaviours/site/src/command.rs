@@ -27,6 +27,15 @@ pub enum Command {
     Hint(Hint),
     /// The connected public nodes that can pass a join on, in order of preference.
     Helpers(Vec<Contact>),
+    /// The state of the path to one of [`crate::Site::monitored`]. Send it once a second.
+    Path {
+        /// The far end.
+        peer: NodeId,
+        /// Present over QUIC.
+        sample: Option<opus_probe::TransportSample>,
+        /// Whether there is a connection through a circuit relay.
+        has_circuit: bool,
+    },
     /// Deploys, updates or retires an application from its signed spec.
     Deploy {
         /// Request id, chosen by the caller.
@@ -261,6 +270,9 @@ pub enum Event {
     ///
     /// A job takes a few milliseconds, or up to a second with many sinks.
     Plan(Box<Job>),
+    /// The direct path between a root and a sink of its plan is dead. The driver should close the
+    /// silent connections, and connect again, through a circuit relay if necessary.
+    Unreachable(NodeId),
 }
 
 impl Job {

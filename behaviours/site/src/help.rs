@@ -79,6 +79,9 @@ pub enum Command {
     /// From the site: an overlay needs a helper. The site repeats this command, and each repetition
     /// asks the next candidate unless a reply is pending.
     Search(Box<HelpRequest>),
+    /// From the site: a plan leads through this node, so it has good paths to the root and to here.
+    /// It is asked first.
+    Prefer(NodeId),
     /// From the site: the overlay no longer needs a helper.
     Stop(OverlayId),
     /// From the site: the reply to [`Event::Asked`].
@@ -147,6 +150,7 @@ pub struct Help {
     me: NodeId,
     reach: Reachability,
     helpers: Vec<Contact>,
+    preferred: Option<NodeId>,
     links: BoundedMap<NodeId, Bucket>,
     /// At most [`SEARCHES_MAX`].
     searches: BTreeMap<OverlayId, HelperSearch>,
@@ -162,6 +166,7 @@ impl Help {
             me,
             reach: Reachability::default(),
             helpers: Vec::new(),
+            preferred: None,
             links: BoundedMap::new(PEERS_MAX),
             searches: BTreeMap::new(),
         }
@@ -182,6 +187,7 @@ impl Help {
                 }
             }
             Command::Search(call) => self.on_search(now, call),
+            Command::Prefer(peer) => self.preferred = Some(peer),
             Command::Stop(overlay) => self.stop(overlay),
             Command::Answer {
                 to,
@@ -243,6 +249,17 @@ impl Help {
             search.named = 0;
             search.queue.extend(self.helpers.iter().cloned());
         }
+
+        // The root may be the very node to which the path is dead. A home may need it as a host.
+        let root = search.call.root.id;
+        let is_dialable = search.call.is_dialable;
+        search.queue.make_contiguous().sort_by_key(|helper| {
+            (
+                is_dialable && helper.id == root,
+                Some(helper.id) != self.preferred,
+            )
+        });
+
         self.ask_next(now, overlay);
     }
 

@@ -86,6 +86,14 @@ impl Site {
         match command {
             Command::Hint(hint) => self.on_hint(hint),
             Command::Helpers(helpers) => self.ctx.set_helpers(helpers),
+            Command::Path {
+                peer,
+                sample,
+                has_circuit,
+            } => {
+                self.assignments
+                    .on_path(&mut self.ctx, peer, sample, has_circuit);
+            }
             Command::Deploy {
                 id,
                 signed,
@@ -251,7 +259,10 @@ impl Site {
                 mates,
                 ..
             } => self.plans().on_enlisted(from, overlay, place, mates),
-            Message::Links { states } => self.plans().on_links(now, from, &states),
+            Message::Links { states, repaired } => {
+                self.plans()
+                    .on_links(now, from, &states, repaired.unwrap_or(0))
+            }
             Message::Install { part } => self.plans().on_install(now, from, part),
             Message::Installed { flow, epoch } => self.plans().on_installed(from, flow, epoch),
             Message::Served {

@@ -21,12 +21,13 @@
 //!
 //! Limitations: link reports are trusted, and the sinks' feedback corrects them only slowly. A plan
 //! covers at most 63 sinks, so in larger overlays it serves only the complaining ones. Only the
-//! source plans, so it cannot repair a part of the overlay that it cannot reach.
+//! source plans, so it needs a connection to each sink, if only a circuit (`detour.rs`).
 //!
 //! Source: Opus 3.4; `docs/internals/relay.md`.
 
 mod assignments;
 mod delivery;
+mod detour;
 mod handle;
 mod job;
 mod mesh;
@@ -34,6 +35,7 @@ mod nodes;
 mod overload;
 mod planner;
 mod relay_node;
+mod repairs;
 mod rollout;
 mod source;
 mod target;

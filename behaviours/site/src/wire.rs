@@ -187,6 +187,9 @@ pub enum Message {
     Links {
         /// All links that the sender monitors.
         states: Box<LinkStates>,
+        /// Bit `i` is set if the transport of link `i` has measured its loss, and repairs it.
+        #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
+        repaired: Option<u64>,
     },
     /// From a source: the receiver's part of a flow's plan.
     Install {

@@ -110,6 +110,7 @@ pub fn from_site(event: opus_site::Event) -> SiteOutput {
         Event::Help(command) => MachineCommand::Help(command),
         Event::Access(command) => MachineCommand::Access(command),
         Event::Plan(_)
+        | Event::Unreachable(_)
         | Event::Deployed { .. }
         | Event::Attached { .. }
         | Event::Refused { .. }

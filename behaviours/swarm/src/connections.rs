@@ -61,9 +61,8 @@ pub(crate) fn is_circuit(over: &Multiaddr) -> bool {
     over.iter().any(|part| part == Protocol::P2pCircuit)
 }
 
-/// Whether this end dialled from a new port: to test the peer's reachability, as `AutoNAT` does, or
-/// for a spare of a frame channel. Such a connection may close at any time, so it must not carry
-/// other traffic.
+/// Whether this end dialled from a new port to test the peer's reachability, as `AutoNAT` does.
+/// Such a connection may close at any time, so it must not carry other traffic.
 pub fn is_dial_back(end: &ConnectedPoint) -> bool {
     matches!(end, ConnectedPoint::Dialer { port_use, .. } if *port_use == PortUse::New)
 }
@@ -108,11 +107,6 @@ impl<P> Connections<P> {
     /// The connection to send on.
     pub(crate) fn active(&self) -> Option<ConnectionId> {
         self.items.first().map(|(rank, _)| rank.id)
-    }
-
-    /// The connection that would replace the active one.
-    pub(crate) fn second(&self) -> Option<ConnectionId> {
-        self.items.get(1).map(|(rank, _)| rank.id)
     }
 }
 

@@ -1,12 +1,12 @@
 //! Moves frames between libp2p substreams and a [`Plane`], in the task of each connection.
 //!
 //! A frame is a length (u32, little endian) and its bytes. Each peer has one *channel*: a
-//! long-lived substream in each direction, on the preferred connection. Over QUIC, parallel
-//! substreams called *stripes* carry frames that may be reordered. Once woken, a writable channel
+//! long-lived substream in each direction, on the preferred connection. Over QUIC, each batch of
+//! timed frames takes a stream of its own ([`TimedTransport`]). Once woken, a writable channel
 //! pulls batches with [`Plane::fill`]. It delivers incoming batches without copying, with
 //! [`Plane::received`]. The swarm task only calls [`Plane::up`] and [`Plane::down`].
 //!
-//! Between `up` and `down`, frames are neither lost nor reordered, except on stripes. If either
+//! Between `up` and `down`, frames are neither lost nor reordered, except timed ones. If either
 //! main substream fails, both ends report `down`, and `up` once frames can flow again. After six
 //! consecutive failures, the connection no longer carries frames.
 //!
@@ -22,15 +22,11 @@
 //! Relayed connections do not carry frames, because released relays close them after a few MiB,
 //! possibly in the middle of a file.
 //!
-//! A lost packet stalls the frames behind it. When the plane reports such stalls, the peer repeats
-//! its timed frames over a second connection, the *spare*.
-//!
-//! Frames do not keep connections alive; machines do. Only copies keep their spare open.
+//! Frames do not keep connections alive; machines do.
 //! Limitation: frames in flight are lost when a channel breaks, and the plane must
 //! detect which.
 
 mod channel;
-mod copies;
 mod counters;
 mod handler;
 mod lane;
@@ -38,14 +34,13 @@ mod pacer;
 mod plane;
 mod reader;
 mod scratch;
-mod spare;
-mod stripes;
 mod substream;
+mod timed;
 mod wake;
 mod wire;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     fmt,
     sync::Arc,
     task::{Context, Poll},
@@ -54,11 +49,11 @@ use std::{
 use bytes::BytesMut;
 use libp2p::{
     Multiaddr, PeerId,
-    core::{ConnectedPoint, Endpoint, transport::PortUse},
+    core::{Endpoint, transport::PortUse},
     multiaddr::Protocol,
     swarm::{
-        CloseConnection, ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour,
-        NotifyHandler, THandler, THandlerInEvent, THandlerOutEvent, ToSwarm,
+        ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour, THandler, THandlerInEvent,
+        THandlerOutEvent, ToSwarm,
         behaviour::{ConnectionClosed, ConnectionEstablished},
         derive_prelude::Either,
         dummy,
@@ -66,26 +61,19 @@ use libp2p::{
 };
 use opus_core::NodeId;
 
-use self::{
-    channel::{Action, PeerChannel, UsableConnection},
-    counters::Counters,
-    handler::Port,
-    pacer::Pacer,
-    spare::Spare,
-};
+use self::{channel::PeerChannel, counters::Counters, handler::Port, pacer::Pacer};
 pub use self::{
-    copies::CopyQueue,
     counters::Stats,
-    handler::{FromHandler, Handler, ToHandler},
+    handler::{FromHandler, Handler},
     plane::Plane,
     reader::{BadLength, Reader},
+    timed::{Arrivals, TimedBatch, TimedReader, TimedTransport, TimedWriter},
     wake::Wake,
-    wire::{COPY_PROTOCOL, FRAME_BYTES_MAX, PREFIX_BYTES, PROTOCOL, STRIPE_PROTOCOL},
+    wire::{FRAME_BYTES_MAX, PREFIX_BYTES, PROTOCOL, STRIPE_PROTOCOL},
 };
 use crate::{
-    Clock,
     connections::{Connections, Rank, is_circuit, is_dial_back},
-    identity::{node_id, peer_id},
+    identity::node_id,
 };
 
 /// An event from [`Behaviour`] to the node.
@@ -111,11 +99,8 @@ pub struct Behaviour<P> {
     /// The port of a handler whose connection another behaviour may still deny. One slot suffices,
     /// because the swarm reports the outcome before it creates another handler.
     prepared: Option<(ConnectionId, Arc<Port>)>,
-    /// Dials for spares that are in progress; at most one per peer.
-    spare_dials: BTreeSet<ConnectionId>,
     /// Drained by each poll of the swarm; connections wait before they add more.
-    actions: VecDeque<Action<Event>>,
-    clock: Clock,
+    events: VecDeque<Event>,
 }
 
 impl<P> fmt::Debug for Behaviour<P> {
@@ -136,9 +121,7 @@ impl<P: Plane> Behaviour<P> {
             counters: Arc::default(),
             peers: BTreeMap::new(),
             prepared: None,
-            spare_dials: BTreeSet::new(),
-            actions: VecDeque::new(),
-            clock: Clock::new(),
+            events: VecDeque::new(),
         }
     }
 
@@ -175,55 +158,28 @@ impl<P: Plane> Behaviour<P> {
 
     fn on_established(&mut self, event: ConnectionEstablished<'_>) {
         let prepared = self.prepared.take();
-        let was_spare = self.spare_dials.remove(&event.connection_id);
         let Some(node) = node_id(&event.peer_id) else {
             return;
         };
         let Some((_, port)) = prepared.filter(|(id, _)| *id == event.connection_id) else {
-            // The spare's channel has closed. A denial would be quicker, but `AutoNAT` would keep
-            // the connection in its tables.
-            if was_spare {
-                self.actions.push_back(ToSwarm::CloseConnection {
-                    peer_id: event.peer_id,
-                    connection: CloseConnection::One(event.connection_id),
-                });
-            }
             return;
         };
-        if is_dial_back(event.endpoint) {
-            if let Some(spare) = self.dialled_spare(node, event.connection_id) {
-                spare.on_established(event.connection_id, port);
-            }
-            return;
-        }
+
         let rank = Rank::new(event.connection_id, event.endpoint, self.local, node);
         let peer = self.peers.entry(node).or_insert_with(|| PeerChannel {
             usable: Connections::new(),
             established: 0,
-            spare: None,
             up: None,
         });
         peer.established += 1;
-        let dialled = match event.endpoint {
-            // After hole punching both ends dialled, but only one ranks as the dialler.
-            ConnectedPoint::Dialer {
-                address,
-                role_override: Endpoint::Dialer,
-                ..
-            } => Some(address.clone()),
-            ConnectedPoint::Dialer { .. } | ConnectedPoint::Listener { .. } => None,
-        };
-        peer.usable.insert(rank, UsableConnection { port, dialled });
-        peer.update_active(node, &*self.plane, &mut self.actions);
+        peer.usable.insert(rank, port);
+        peer.update_active(node, &*self.plane);
     }
 
     fn on_closed(&mut self, event: ConnectionClosed<'_>) {
         let Some(node) = node_id(&event.peer_id) else {
             return;
         };
-        if let Some(spare) = self.dialled_spare(node, event.connection_id) {
-            spare.take();
-        }
         if event.endpoint.is_relayed() || is_dial_back(event.endpoint) {
             return;
         }
@@ -231,7 +187,7 @@ impl<P: Plane> Behaviour<P> {
             return;
         };
         peer.usable.remove(event.connection_id);
-        peer.update_active(node, &*self.plane, &mut self.actions);
+        peer.update_active(node, &*self.plane);
         peer.established -= 1;
         if peer.established == 0 {
             self.peers.remove(&node);
@@ -239,44 +195,17 @@ impl<P: Plane> Behaviour<P> {
     }
 
     fn on_handler_event(&mut self, node: NodeId, id: ConnectionId, event: FromHandler) {
-        let (now, peer) = (self.clock.now(), self.peers.get_mut(&node));
-        let action = match (event, peer) {
-            (FromHandler::Violated(what), _) => {
-                Some(ToSwarm::GenerateEvent(Event::Violated { peer: node, what }))
+        match event {
+            FromHandler::Violated(what) => {
+                self.events.push_back(Event::Violated { peer: node, what })
             }
-            (_, None) => None,
-            (FromHandler::Broken { breaks, gone }, Some(peer)) => {
-                peer.on_broken(node, id, (breaks, gone), &*self.plane);
-                peer.update_active(node, &*self.plane, &mut self.actions);
-                None
+            FromHandler::Broken { breaks, gone } => {
+                if let Some(peer) = self.peers.get_mut(&node) {
+                    peer.on_broken(node, id, (breaks, gone), &*self.plane);
+                    peer.update_active(node, &*self.plane);
+                }
             }
-            (FromHandler::Stalled, Some(peer)) => {
-                let on = peer.on_stalled(now);
-                on.map(|on| notify(node, on, ToHandler::RequestCopies))
-            }
-            (FromHandler::SpareWanted, Some(peer)) => peer.dial_spare(now, node).map(|opts| {
-                self.spare_dials.insert(opts.connection_id());
-                ToSwarm::Dial { opts }
-            }),
-            (FromHandler::Copying(queue), Some(peer)) => {
-                peer.up.map(|up| notify(node, up, ToHandler::CopyTo(queue)))
-            }
-        };
-        self.actions.extend(action);
-    }
-
-    /// The spare of `node`, if connection `id` was dialled for it.
-    fn dialled_spare(&mut self, node: NodeId, id: ConnectionId) -> Option<&mut Spare> {
-        let spare = self.peers.get_mut(&node)?.spare.as_deref_mut();
-        spare.filter(|spare| spare.is(id))
-    }
-}
-
-fn notify(node: NodeId, connection: ConnectionId, command: ToHandler) -> Action<Event> {
-    ToSwarm::NotifyHandler {
-        peer_id: peer_id(&node),
-        handler: NotifyHandler::One(connection),
-        event: Either::Left(command),
+        }
     }
 }
 
@@ -302,8 +231,7 @@ impl<P: Plane> NetworkBehaviour for Behaviour<P> {
         _role: Endpoint,
         port: PortUse,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        let spare = node_id(&peer).and_then(|node| self.dialled_spare(node, id));
-        if spare.is_none() && port == PortUse::New {
+        if port == PortUse::New {
             return Ok(Either::Right(dummy::ConnectionHandler));
         }
         Ok(self.handler(id, peer, address, address))
@@ -317,9 +245,6 @@ impl<P: Plane> NetworkBehaviour for Behaviour<P> {
         match event {
             FromSwarm::ConnectionEstablished(event) => self.on_established(event),
             FromSwarm::ConnectionClosed(event) => self.on_closed(event),
-            FromSwarm::DialFailure(event) => {
-                self.spare_dials.remove(&event.connection_id);
-            }
             _ => {}
         }
     }
@@ -344,7 +269,10 @@ impl<P: Plane> NetworkBehaviour for Behaviour<P> {
         _cx: &mut Context<'_>,
     ) -> Poll<ToSwarm<Self::ToSwarm, THandlerInEvent<Self>>> {
         // Events only come from callbacks, after which the swarm polls anyway.
-        self.actions.pop_front().map_or(Poll::Pending, Poll::Ready)
+        self.events
+            .pop_front()
+            .map(ToSwarm::GenerateEvent)
+            .map_or(Poll::Pending, Poll::Ready)
     }
 }
 

@@ -10,8 +10,8 @@
 //! to the pace of the line, which the relay computes. Loopback traffic is counted but never
 //! limited, and takes no lock.
 //!
-//! Weaknesses. Headers and retransmissions are estimates, because libp2p hides the transports' own
-//! counters. A receiver limits its download only by not reading, so a sender can overshoot once by
+//! Weaknesses. Headers are estimates, and so are the retransmissions of TCP.
+//! A receiver limits its download only by not reading, so a sender can overshoot once by
 //! the transport's window.
 
 mod budget;
@@ -72,7 +72,7 @@ pub struct Totals {
     pub local_waits: u64,
     /// Number of times that any sender had to wait for a limit.
     pub limit_waits: u64,
-    /// Bytes sent to [`Zone::Remote`], which cross the line.
+    /// Bytes sent across the line, to [`Zone::Remote`]. Without QUIC, which has exact counts.
     pub remote: u64,
 }
 
@@ -162,45 +162,59 @@ impl Meter {
             grant.is_ok()
         };
         if allowed {
-            self.charge(route.zone, route.cost(Direction::Up, bytes, true));
+            self.charge(route, route.cost(Direction::Up, bytes, true));
         }
         allowed
     }
 
     /// Counts a datagram of `bytes` that has arrived.
     pub fn count_received(&self, route: Route, bytes: usize) {
-        self.charge(route.zone, route.cost(Direction::Down, bytes, true));
+        self.charge(route, route.cost(Direction::Down, bytes, true));
     }
 
     /// Counts the first packet of a dial, or one repetition of it.
     pub fn count_dial(&self, route: Route) {
-        self.charge(route.zone, route.dial());
+        self.charge(route, route.dial());
     }
 
     /// Counts the handshake of a connection that was established. `probes_mtu`: whether this node
     /// probes the MTU of a path over QUIC.
     pub fn count_handshake(&self, route: Route, probes_mtu: bool) {
-        self.charge(route.zone, route.handshake(probes_mtu));
+        self.charge(route, route.handshake(probes_mtu));
     }
 
     /// Counts the keep-alive messages that a connection's transport exchanges within `time`.
     pub fn count_idle(&self, route: Route, time: Duration) {
-        self.charge(route.zone, Cost::idle(time));
+        self.charge(route, Cost::idle(time));
     }
 
-    fn charge(&self, zone: Zone, cost: Cost) {
-        self.charge_as(zone, cost, Direction::Up, Priority::Control);
+    /// Counts the `lost` bytes among the `sent` ones, which the transport has to repeat.
+    pub fn count_lost(&self, route: Route, sent: u64, lost: u64) {
+        self.charge_as(
+            route,
+            Cost::of_loss(sent, lost),
+            Direction::Up,
+            Priority::Committed,
+        );
     }
 
-    fn charge_as(&self, zone: Zone, cost: Cost, direction: Direction, priority: Priority) {
+    fn charge(&self, route: Route, cost: Cost) {
+        self.charge_as(route, cost, Direction::Up, Priority::Control);
+    }
+
+    fn charge_as(&self, route: Route, cost: Cost, direction: Direction, priority: Priority) {
         self.0.sent.fetch_add(cost.up.into(), Relaxed);
         self.0.received.fetch_add(cost.down.into(), Relaxed);
-        if zone == Zone::Loopback {
+        if route.zone == Zone::Loopback {
             return;
         }
-        let is_due = self
-            .budget()
-            .charge(|| self.0.clock.now(), zone, cost, direction, priority);
+        let mut budget = self.budget();
+        if route.zone == Zone::Remote && route.transport != Transport::Quic {
+            budget.remote_bytes += u64::from(cost.up);
+        }
+        let is_due = budget.charge(|| self.0.clock.now(), route.zone, cost, direction, priority);
+        drop(budget);
+
         if is_due {
             self.0.month_watcher.wake();
         }

@@ -1,6 +1,6 @@
 //! Tests with real swarms: two honest nodes, or one node and a hostile peer. Most use the memory
 //! transport with Noise and yamux, in virtual time. Messages and frames each have a real-time test
-//! over loopback TCP, and stripes are tested over QUIC.
+//! over loopback TCP, and timed frames are tested over QUIC.
 
 mod channels;
 mod circuits;
@@ -10,5 +10,5 @@ mod lab;
 pub(crate) mod messages;
 mod plane;
 mod streams;
-mod stripes;
+mod timed;
 mod toy;

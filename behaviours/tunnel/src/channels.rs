@@ -301,10 +301,6 @@ impl Channels {
         self.open.len()
     }
 
-    pub(crate) fn has_datagrams(&self) -> bool {
-        self.open.values().any(|it| it.datagram.is_some())
-    }
-
     fn offer_turn(&self, out: &mut Outbox) {
         if let Some(&next) = self.waiting.front().filter(|_| out.turn().is_some()) {
             out.woken.insert(SessionTask::Channel(next));

@@ -1,8 +1,7 @@
 //! Sends the datagrams of a session's UDP channels, or drops them if the path is full.
 //!
-//! Datagrams use the [`PacketPath`] where it works. Otherwise they take turns on many substreams,
-//! the *stripes*, because over QUIC a lost packet stalls only its own substream. Without QUIC they
-//! use the substream of the urgent lane.
+//! If the urgent lane runs over QUIC, each takes a QUIC datagram: its channel (4 bytes, big endian)
+//! and its body. Otherwise they wait for a window, and use the substream of that lane.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -11,29 +10,27 @@ use opus_core::Time;
 use crate::{
     budget::Loan,
     flight::{Aim, Flight},
-    frame::{HEADER, SessionFrame, Slot},
-    packets::PacketPath,
+    frame::{HEADER, SessionFrame},
 };
 
 /// Longest wait for the window. It lets a burst pass, such as a key frame.
 const WAIT_MAX: Duration = Duration::from_millis(50);
-/// Time for which datagrams share a stripe, so that a burst stays in order.
-const STRIPE_TIME: Duration = Duration::from_millis(4);
-/// Bytes on substreams from which stripes are worth opening. The packet path needs a moment.
-const STRIPES_FROM: u64 = 8 << 10;
+/// Bytes that wait for the driver of QUIC datagrams. Overflow: the new one is dropped.
+const UNORDERED_BYTES_MAX: usize = 512 << 10;
 
 /// The outgoing datagrams of a session.
 #[derive(Debug)]
 pub(crate) struct DatagramQueue {
-    pub(crate) packets: PacketPath,
+    /// Whether the peer takes QUIC datagrams.
+    pub(crate) is_unordered: bool,
+    unordered: VecDeque<Vec<u8>>,
+    unordered_bytes: usize,
     /// Bounded by the share of `loan`. Overflow: the new datagram is dropped.
     waiting: VecDeque<WaitingDatagram>,
     loan: Loan,
     flight: Flight,
     sent: u64,
     acked: u64,
-    stripe: Slot,
-    stripe_until: Time,
 }
 
 #[derive(Debug)]
@@ -46,19 +43,25 @@ struct WaitingDatagram {
 impl DatagramQueue {
     pub(crate) fn new(loan: Loan) -> Self {
         Self {
-            packets: PacketPath::default(),
+            is_unordered: false,
+            unordered: VecDeque::new(),
+            unordered_bytes: 0,
             waiting: VecDeque::new(),
             loan,
             flight: Flight::default(),
             sent: 0,
             acked: 0,
-            stripe: Slot::URGENT,
-            stripe_until: Time::ZERO,
         }
     }
 
     pub(crate) fn push(&mut self, now: Time, channel: u32, body: Vec<u8>) {
-        if !self.packets.send(now, channel, &body) && self.loan.bytes() <= self.loan.share() {
+        if self.is_unordered {
+            if self.unordered_bytes < UNORDERED_BYTES_MAX {
+                let datagram = [&channel.to_be_bytes()[..], &body].concat();
+                self.unordered_bytes += HEADER + datagram.len();
+                self.unordered.push_back(datagram);
+            }
+        } else if self.loan.bytes() <= self.loan.share() {
             self.loan.resize(self.loan.bytes() + HEADER + body.len());
             self.waiting.push_back(WaitingDatagram {
                 channel,
@@ -66,6 +69,24 @@ impl DatagramQueue {
                 expiry: now + WAIT_MAX,
             });
         }
+    }
+
+    pub(crate) fn pop_unordered(&mut self) -> Option<Vec<u8>> {
+        let datagram = self.unordered.pop_front()?;
+        self.unordered_bytes -= HEADER + datagram.len();
+
+        Some(datagram)
+    }
+
+    pub(crate) fn has_unordered(&self) -> bool {
+        !self.unordered.is_empty()
+    }
+
+    /// Returns to the substream, until the peer's next report.
+    pub(crate) fn end_unordered(&mut self) {
+        self.is_unordered = false;
+        self.unordered.clear();
+        self.unordered_bytes = 0;
     }
 
     /// Returns the next frame that may leave, and drops the datagrams that have waited too long.
@@ -87,24 +108,9 @@ impl DatagramQueue {
         }
     }
 
-    /// The substream for the next frame.
-    pub(crate) fn slot(&mut self, now: Time, is_attached: impl Fn(&Slot) -> bool) -> Slot {
-        if now >= self.stripe_until || !is_attached(&self.stripe) {
-            let later = Slot::stripes().filter(|&slot| slot > self.stripe);
-            let next = later.chain(Slot::stripes()).find(is_attached);
-            self.stripe = next.unwrap_or(Slot::URGENT);
-            self.stripe_until = now + STRIPE_TIME;
-        }
-        self.stripe
-    }
-
     pub(crate) fn on_ack(&mut self, now: Time, position: u64) {
         self.acked = position.clamp(self.acked, self.sent);
         self.flight.on_acked(now, self.acked, Aim::Delay);
-    }
-
-    pub(crate) const fn wants_stripes(&self) -> bool {
-        self.sent >= STRIPES_FROM
     }
 
     /// Takes the datagrams in flight as lost, because a substream has ended.

@@ -22,14 +22,17 @@
 //! | 15 | datagram | the bytes of all datagram frames so far. Extra: 0, and the body's length |
 //! | 16 | close | 0: unknown session; 1: stopping; 2: unused; 3: no path; otherwise a violation |
 //! | 17 | pong | the value of the last `ping` |
-//! | 18 | offer | the port of the sender's packets. The body is their key, 32 bytes |
+//! | 17 | report | milliseconds to the sender's nearest relay. Extra: 1, 0, and flags |
+//! | 18 | offer | from released nodes, and ignored. The body has 32 bytes |
+//!
+//! A report is a `pong` on the urgent lane, which released nodes ignore.
 
 use core::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use opus_core::OverlayId;
 use opus_site::routes::{Target, Unreached};
 
-use crate::cut::Cut;
+use crate::{cut::Cut, report::PathReport};
 
 /// Size of a frame without its body, bytes.
 pub const HEADER: usize = 16;
@@ -38,10 +41,10 @@ const ADDRESS: usize = 18;
 /// Size of the key in an offer, bytes.
 const KEY: usize = 32;
 const HELLO: u8 = 11;
-/// Stripes of a session. With a new one every 4 ms, each has 190 ms to repair a loss.
+/// Substreams on which released nodes send datagrams.
 const STRIPES: u8 = 48;
 
-/// The purpose of a substream: a lane, a *stripe* for datagrams, or a query.
+/// The purpose of a substream: a lane, a *stripe* of a released node, or a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Slot(u8);
 
@@ -49,6 +52,7 @@ impl Slot {
     pub const URGENT: Self = Self(0);
     pub const BULK: Self = Self(1);
     /// The listener's only substream, which asks whether the dialler still has the session.
+    /// The dialler opens it only to measure a connection, and writes nothing.
     pub const QUERY: Self = Self(2 + STRIPES);
     pub(crate) const LANES: [Self; 2] = [Self::URGENT, Self::BULK];
     /// The first stripe. In an `ack`, it stands for all datagrams.
@@ -127,6 +131,7 @@ pub(crate) enum SessionFrame {
     Ping(u64),
     Pong(u64),
     Offer(u16),
+    Report(PathReport),
     Datagram { length: u16, position: u64 },
     Close(Cut),
 }
@@ -165,6 +170,7 @@ impl SessionFrame {
             Self::Ack(slot, position) => header(13, [slot.0, 0, 0], 0, position),
             Self::Ping(time) => header(14, [0; 3], 0, time),
             Self::Offer(port) => header(18, [0; 3], 0, port.into()),
+            Self::Report(report) => header(17, [1, 0, report.flags()], 0, report.relay_rtt_ms()),
             Self::Pong(time) => header(17, [0; 3], 0, time),
             Self::Datagram { length, position } => {
                 let [high, low] = length.to_be_bytes();
@@ -224,6 +230,7 @@ impl SessionFrame {
                 3 => Cut::NoPath,
                 _ => Cut::Violation,
             }),
+            17 if flag == 1 => Self::Report(PathReport::decode(low, value)),
             17 => Self::Pong(value),
             18 => Self::Offer(value.try_into().ok()?),
             _ => return None,
@@ -243,6 +250,7 @@ impl SessionFrame {
             | Self::Ack(..)
             | Self::Ping(_)
             | Self::Pong(_)
+            | Self::Report(_)
             | Self::Close(_) => 0,
         }
     }

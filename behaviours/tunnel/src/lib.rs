@@ -17,14 +17,16 @@
 
 mod budget;
 mod channels;
+mod connection;
 mod cut;
 mod datagrams;
+mod detour;
 mod flight;
 mod frame;
 mod outbox;
-mod packets;
 mod paths;
 mod reader;
+mod report;
 mod session;
 mod substream;
 #[cfg(test)]
@@ -33,11 +35,12 @@ mod window;
 
 pub use self::{
     budget::{Budget, Loan},
+    connection::{Carrier, Connection},
     cut::Cut,
     frame::{HEADER, Hello, Slot, unknown_session},
     outbox::SessionTask,
-    packets::PacketOffer,
-    paths::{Carrier, Connection, PathAction, Paths, Via},
+    paths::{PathAction, Paths, Via},
+    report::PathOutlook,
     session::{Opened, Session, Side},
     substream::SubstreamId,
 };

@@ -26,7 +26,7 @@ const EXCESS_MAX: usize = 1 << 20;
 pub enum SessionTask {
     Channel(u32),
     Substream(Slot),
-    Packets,
+    Datagrams,
     Paths,
 }
 
@@ -144,6 +144,10 @@ impl Outbox {
 
     pub(crate) const fn is_acked(&self, lane: Slot, position: u64) -> bool {
         !self.is_resumable || position <= self.lanes[lane.index()].acked
+    }
+
+    pub(crate) const fn sent(&self, lane: Slot) -> u64 {
+        self.lanes[lane.index()].sent
     }
 
     /// The bytes that are queued or in flight.

@@ -9,8 +9,11 @@ use std::{collections::BTreeMap, time::Duration};
 use opus_core::Time;
 
 use crate::{
+    connection::{Carrier, Connection},
     cut::Cut,
+    detour::Detours,
     frame::Slot,
+    report::PathOutlook,
     session::{Session, Side},
     substream::SubstreamId,
 };
@@ -27,8 +30,6 @@ const GRACE: Duration = Duration::from_secs(1);
 const REFUSAL_TIME: Duration = Duration::from_secs(15);
 /// Minimum interval between two substreams for one slot on one connection.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
-/// Stripes that are opened at once. A connection negotiates at most 32 substreams at a time.
-const STRIPES_OPENING_MAX: usize = 12;
 /// Bounds of the interval between two attempts at a better path: a quarter of the path's age.
 const IMPROVE_INTERVALS: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(300));
 
@@ -42,32 +43,6 @@ pub enum Via {
     Waiting,
 }
 
-/// The kind of a connection, in the bulk lane's order of preference.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Carrier {
-    /// TCP within one machine, which loses no packets and is cheapest for both lanes.
-    Loopback,
-    Quic,
-    Tcp,
-    /// QUIC with a round trip of a few milliseconds at most.
-    LocalQuic,
-    Circuit,
-}
-
-impl Carrier {
-    /// Whether substreams wait neither for each other's buffers nor for their lost packets.
-    pub const fn is_quic(self) -> bool {
-        matches!(self, Self::Quic | Self::LocalQuic)
-    }
-}
-
-/// A connection to the peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Connection<Id> {
-    pub id: Id,
-    pub carrier: Carrier,
-}
-
 /// A request to the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PathAction<Id> {
@@ -77,8 +52,14 @@ pub enum PathAction<Id> {
     Search,
     /// Close the connections to the peer and to its relays that do not answer a ping.
     Check,
-    /// Dial the peer directly, and repeat the hole punching.
-    Punch,
+    /// Dial the peer directly, and repeat the hole punching. This circuit is in use.
+    Punch(Id),
+    /// Become reachable through nearby circuit relays for a while, even as a public node. Repeats.
+    Reserve,
+    /// Dial the peer through a further circuit relay. Repeats.
+    Detour,
+    /// Close the circuits through lossy relays, if another one remains. Repeats.
+    CloseLossy,
     /// Add a second direct connection, with this carrier.
     Add(Carrier),
 }
@@ -91,6 +72,8 @@ pub struct Paths<Id> {
     /// The substreams requested within [`RETRY_INTERVAL`].
     attempts: BTreeMap<(Slot, Id), Time>,
     outage: Option<Outage>,
+    outlook: PathOutlook,
+    detours: Detours<Id>,
     via: Via,
     via_since: Time,
     improve_at: Time,
@@ -110,6 +93,8 @@ impl<Id> Default for Paths<Id> {
             lanes: [None, None],
             attempts: BTreeMap::new(),
             outage: None,
+            outlook: PathOutlook::default(),
+            detours: Detours::default(),
             via: Via::Waiting,
             via_since: Time::ZERO,
             improve_at: Time::ZERO,
@@ -131,11 +116,11 @@ impl<Id: Copy + Ord> Paths<Id> {
         self.attempts
             .retain(|_, at| now.since(*at) < RETRY_INTERVAL);
         let mut actions = Vec::new();
+        self.review_detour(now, session, connections, &mut actions);
         if session.side() == Side::Dialler {
             for lane in Slot::LANES {
                 self.move_lane(now, session, lane, connections, &mut actions);
             }
-            self.open_stripes(now, session, &mut actions);
         }
         let heard_at = session
             .heard_at(Slot::URGENT)
@@ -184,7 +169,8 @@ impl<Id: Copy + Ord> Paths<Id> {
                 return None;
             }
             self.lanes[slot.index()] = Some((on, now));
-        } else if slot != Slot::QUERY && self.connection(Slot::URGENT) != Some(on) {
+        } else if session.side() == Side::Dialler {
+            self.detours.on_measured(now, on.id);
             return None;
         }
         let is_shared =
@@ -192,13 +178,13 @@ impl<Id: Copy + Ord> Paths<Id> {
         Some(session.attach(slot, is_shared))
     }
 
-    pub const fn via(&self) -> Via {
-        self.via
+    /// Sets this node's measurements for the next poll.
+    pub const fn set_outlook(&mut self, outlook: PathOutlook) {
+        self.outlook = outlook;
     }
 
-    /// Whether the session should have a socket for packets.
-    pub fn wants_packets(&self, session: &Session) -> bool {
-        self.via == Via::Direct && session.has_datagrams()
+    pub const fn via(&self) -> Via {
+        self.via
     }
 
     /// The longest time until the next [`Self::poll`]. New connections cause no wake.
@@ -207,8 +193,49 @@ impl<Id: Copy + Ord> Paths<Id> {
         Duration::from_millis(match self.outage {
             _ if now.since(changed_at) < 2 * GRACE => 25,
             Some(_) => 200,
+            None if self.detours.is_measuring() => 200,
             None => 1_000,
         })
+    }
+
+    fn review_detour(
+        &mut self,
+        now: Time,
+        session: &mut Session,
+        connections: &[Connection<Id>],
+        actions: &mut Vec<PathAction<Id>>,
+    ) {
+        if session.side() == Side::Listener {
+            actions.extend(
+                session
+                    .peer_report()
+                    .seeks_detour
+                    .then_some(PathAction::Reserve),
+            );
+        } else if let Some(current) = self.connection(Slot::URGENT)
+            && self.works(now, session, Slot::URGENT)
+        {
+            let measured = self
+                .detours
+                .poll(now, session, self.outlook, current, connections);
+            actions.extend(
+                measured
+                    .into_iter()
+                    .map(|on| PathAction::Open(Slot::QUERY, on)),
+            );
+            actions.extend(self.detours.is_seeking().then_some(PathAction::Detour));
+        } else {
+            self.detours = Detours::default();
+        }
+
+        if self.detours.is_seeking() || session.peer_report().seeks_detour {
+            actions.push(PathAction::CloseLossy);
+        }
+
+        session.report(|report| {
+            report.outlook = self.outlook;
+            report.seeks_detour = self.detours.is_seeking();
+        });
     }
 
     fn move_lane(
@@ -229,24 +256,11 @@ impl<Id: Copy + Ord> Paths<Id> {
 
         let mut better = connections.to_vec();
         better.retain(|&it| self.prefers(now, session, lane, it));
-        better.sort_by_key(|it| rank(lane, it.carrier));
+        better.sort_by_key(|&on| self.rank(lane, on));
         for on in better {
             // A worse connection gets its attempt only if the better one is slow to answer.
             if now.since(self.attempt(now, lane, on, actions)) < GRACE / 2 {
                 break;
-            }
-        }
-    }
-
-    fn open_stripes(&mut self, now: Time, session: &Session, actions: &mut Vec<PathAction<Id>>) {
-        if let Some(on) = self.connection(Slot::URGENT)
-            && on.carrier.is_quic()
-            && self.works(now, session, Slot::URGENT)
-            && session.wants_stripes()
-        {
-            let missing = Slot::stripes().filter(|&slot| !session.is_attached(slot));
-            for stripe in missing.take(STRIPES_OPENING_MAX) {
-                self.attempt(now, stripe, on, actions);
             }
         }
     }
@@ -264,6 +278,9 @@ impl<Id: Copy + Ord> Paths<Id> {
             .any(|&lane| self.works(now, session, lane))
         {
             self.via = Via::Waiting;
+        }
+        if !session.is_new() && session.is_used() {
+            actions.push(PathAction::Reserve);
         }
         actions.push(PathAction::Search);
         if let Some(outage) = self.outage.as_mut().filter(|it| now >= it.check_at) {
@@ -304,7 +321,9 @@ impl<Id: Copy + Ord> Paths<Id> {
             Carrier::Loopback | Carrier::Quic => None,
             Carrier::Tcp => (!has_quic).then_some(PathAction::Add(Carrier::Quic)),
             Carrier::LocalQuic => Some(PathAction::Add(Carrier::Tcp)),
-            Carrier::Circuit => (session.side() == Side::Dialler).then_some(PathAction::Punch),
+            Carrier::Circuit => self
+                .connection(Slot::URGENT)
+                .map(|used| PathAction::Punch(used.id)),
         }
     }
 
@@ -325,7 +344,7 @@ impl<Id: Copy + Ord> Paths<Id> {
     fn prefers(&self, now: Time, session: &Session, lane: Slot, other: Connection<Id>) -> bool {
         match self.connection(lane) {
             Some(current) if self.works(now, session, lane) => {
-                rank(lane, other.carrier) < rank(lane, current.carrier)
+                self.rank(lane, other) < self.rank(lane, current)
             }
             Some(current) if session.is_attached(lane) => other != current,
             Some(_) | None => true,
@@ -340,16 +359,17 @@ impl<Id: Copy + Ord> Paths<Id> {
     fn connection(&self, lane: Slot) -> Option<Connection<Id>> {
         self.lanes[lane.index()].map(|(connection, _)| connection)
     }
-}
 
-/// The lowest rank is best.
-fn rank(lane: Slot, carrier: Carrier) -> u8 {
-    match carrier {
-        Carrier::Loopback => 0,
-        Carrier::Quic => 1,
-        Carrier::LocalQuic if lane == Slot::URGENT => 1,
-        Carrier::Tcp => 2,
-        Carrier::LocalQuic => 3,
-        Carrier::Circuit => 4,
+    /// The lowest rank is best.
+    fn rank(&self, lane: Slot, on: Connection<Id>) -> u8 {
+        match on.carrier {
+            Carrier::Loopback => 0,
+            Carrier::Circuit if self.detours.chosen() == Some(on.id) => 0,
+            Carrier::Quic => 1,
+            Carrier::LocalQuic if lane == Slot::URGENT => 1,
+            Carrier::Tcp => 2,
+            Carrier::LocalQuic => 3,
+            Carrier::Circuit => 4,
+        }
     }
 }

@@ -19,8 +19,8 @@ use crate::{
     datagrams::DatagramQueue,
     frame::{SessionFrame, Slot},
     outbox::{Outbox, SessionTask},
-    packets::PacketOffer,
-    substream::{Receipt, SubstreamState},
+    report::PathReport,
+    substream::{Receipt, SubstreamId, SubstreamState},
 };
 
 /// Time without clients after which the dialler closes a session.
@@ -99,9 +99,6 @@ impl Session {
             return None;
         }
         self.used_at = now;
-        if target.is_udp {
-            self.out.woken.insert(SessionTask::Paths);
-        }
         Some(self.channels.open(&mut self.out, target, client))
     }
 
@@ -162,7 +159,6 @@ impl Session {
         }
         self.ping_at = now + PING_INTERVAL;
         self.channels.tick(now, &mut self.out);
-        self.probe_packets(now);
         if self.side == Side::Dialler {
             for lane in Slot::LANES {
                 self.send_unlogged(lane, &SessionFrame::Ping(now.as_micros()).encode(0));
@@ -187,23 +183,26 @@ impl Session {
             .extend(substreams.chain([SessionTask::Paths]));
     }
 
-    /// Sets or removes this end's socket for packets. Each offer needs a fresh random key.
-    pub fn offer_packets(&mut self, now: Time, offer: Option<PacketOffer>) {
-        self.datagrams.packets.set_own(offer);
-        self.probe_packets(now);
-    }
-
-    /// Handles a packet that has come from `port` at the peer's address.
-    pub fn on_packet(&mut self, now: Time, port: u16, packet: &mut [u8]) {
-        if let Some((channel, body)) = self.datagrams.packets.receive(now, port, packet) {
-            self.channels.on_datagram(&mut self.out, channel, body);
+    /// Sets whether this end receives QUIC datagrams on the connection of the urgent `substream`.
+    pub fn take_datagrams(&mut self, substream: SubstreamId, takes: bool) {
+        if self.is_current(substream) {
+            self.report(|report| report.takes_datagrams = takes);
         }
-        self.send_datagrams(now);
     }
 
-    /// The next packet for the socket, and the peer's port.
-    pub fn poll_packet(&mut self) -> Option<(Vec<u8>, u16)> {
-        self.datagrams.packets.pop()
+    /// Handles a QUIC datagram.
+    pub fn on_datagram(&mut self, datagram: &[u8]) {
+        if let Some((channel, body)) = datagram.split_first_chunk()
+            && u16::try_from(body.len()).is_ok()
+        {
+            self.channels
+                .on_datagram(&mut self.out, u32::from_be_bytes(*channel), body);
+        }
+    }
+
+    /// The next QUIC datagram for the connection of the urgent lane.
+    pub fn poll_datagram(&mut self) -> Option<Vec<u8>> {
+        self.datagrams.pop_unordered()
     }
 
     pub fn poll_wake(&mut self) -> Option<SessionTask> {
@@ -243,31 +242,45 @@ impl Session {
         self.is_new
     }
 
-    pub(crate) fn has_datagrams(&self) -> bool {
-        self.channels.has_datagrams()
-    }
+    /// Changes this end's report, and sends it if it differs from the last one.
+    pub(crate) fn report(&mut self, change: impl FnOnce(&mut PathReport)) {
+        let Some(state) = self.substreams.get_mut(&Slot::URGENT) else {
+            return;
+        };
+        let before = state.sent_report;
+        change(&mut state.sent_report);
 
-    pub(crate) fn wants_stripes(&self) -> bool {
-        self.datagrams.wants_stripes() && self.has_datagrams()
-    }
-
-    fn probe_packets(&mut self, now: Time) {
-        if let Some(PacketOffer { port, key }) = self.datagrams.packets.probe(now) {
-            let header = SessionFrame::Offer(port).encode(0);
-            self.send_unlogged(Slot::URGENT, &[&header[..], &key].concat());
+        let report = state.sent_report;
+        if report != before {
+            self.send_unlogged(Slot::URGENT, &SessionFrame::Report(report).encode(0));
         }
-        self.send_datagrams(now);
+    }
+
+    pub(crate) fn peer_report(&self) -> PathReport {
+        self.substreams
+            .get(&Slot::URGENT)
+            .map(|state| state.peer_report)
+            .unwrap_or_default()
+    }
+
+    /// The last round trip of the urgent lane.
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.substreams
+            .get(&Slot::URGENT)
+            .map_or(Duration::ZERO, |state| state.round_trip)
+    }
+
+    /// A number that changes while the bulk lane carries data in either direction.
+    pub(crate) fn bulk_progress(&self) -> u64 {
+        self.receipts[Slot::BULK.index()].handled + self.out.sent(Slot::BULK)
     }
 
     fn send_datagrams(&mut self, now: Time) {
-        if self.datagrams.packets.has_packets() {
-            self.out.woken.insert(SessionTask::Packets);
+        if self.datagrams.has_unordered() {
+            self.out.woken.insert(SessionTask::Datagrams);
         }
         while let Some(frame) = self.datagrams.pop(now) {
-            let slot = self
-                .datagrams
-                .slot(now, |it| self.substreams.contains_key(it));
-            self.send_unlogged(slot, &frame);
+            self.send_unlogged(Slot::URGENT, &frame);
         }
     }
 }

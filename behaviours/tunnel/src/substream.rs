@@ -1,10 +1,13 @@
 //! The state of one substream, and the receiver's positions, which outlast it.
 
+use std::time::Duration;
+
 use opus_core::Time;
 
 use crate::{
     frame::{HEADER, SessionFrame, Slot},
     reader::FrameReader,
+    report::PathReport,
 };
 
 /// Identifies a substream of a session, until another one replaces it.
@@ -26,6 +29,11 @@ pub(crate) struct SubstreamState {
     pub(crate) ping: Option<u64>,
     /// Whether the first ping has left, which measures the path before data queues on it.
     pub(crate) has_pinged: bool,
+    /// The round trip of the last ping.
+    pub(crate) round_trip: Duration,
+    /// On the urgent lane: the last reports of this end and of the peer.
+    pub(crate) sent_report: PathReport,
+    pub(crate) peer_report: PathReport,
 }
 
 /// The received positions of one lane, or of the datagrams.

@@ -1,5 +1,6 @@
 //! Properties of a session between two ends.
 
+mod detours;
 mod world;
 
 use std::time::Duration;
@@ -10,7 +11,12 @@ use rand::{RngExt, seq::IteratorRandom};
 use self::world::Pair;
 use crate::{Carrier, Cut, PathAction, Slot, Via};
 
-const CARRIERS: [Carrier; 3] = [Carrier::Tcp, Carrier::Quic, Carrier::Circuit];
+const CARRIERS: [Carrier; 4] = [
+    Carrier::LocalQuic,
+    Carrier::Tcp,
+    Carrier::Quic,
+    Carrier::Circuit,
+];
 
 /// Returns a session on one connection with a round trip of 80 ms, the connection, and a channel.
 fn connected(carrier: Carrier, mbit_s: u64) -> (Pair, usize, u32) {
@@ -38,7 +44,7 @@ fn draw_fault(pair: &mut Pair) {
             }
         }
         (4 | 5, _) | (_, None) => {
-            let carrier = CARRIERS[pair.rng.random_range(0..3)];
+            let carrier = CARRIERS[pair.rng.random_range(0..CARRIERS.len())];
             let mbit_s = pair.rng.random_range(1..30);
             let delay_ms = pair.rng.random_range(0..150);
             pair.connect(carrier, mbit_s, delay_ms);
@@ -207,10 +213,10 @@ fn last_bytes_of_a_closed_channel_survive_an_outage() {
 
 #[test]
 fn session_moves_from_a_circuit_to_a_direct_path() {
-    let (mut pair, _, id) = connected(Carrier::Circuit, 10);
+    let (mut pair, wire, id) = connected(Carrier::Circuit, 10);
     pair.run(17_000);
     assert_eq!(pair.ends[0].paths.via(), Via::Relay);
-    assert!(pair.ends[0].actions.contains(&PathAction::Punch));
+    assert!(pair.ends[0].actions.contains(&PathAction::Punch(wire)));
     pair.connect(Carrier::LocalQuic, 10, 5);
     pair.until(2, |it| it.ends[0].paths.via() == Via::Direct);
     assert!(latency(&mut pair, id) < 20);
@@ -275,22 +281,34 @@ fn send_datagram(pair: &mut Pair, id: u32) {
 }
 
 #[test]
-fn stalled_datagram_delays_no_other() {
-    let (mut pair, ..) = connected(Carrier::Quic, 10);
+fn lost_datagram_delays_no_other_until_the_lane_moves() {
+    let (mut pair, wire, _) = connected(Carrier::Quic, 10);
     let id = pair.open(true);
-    for _ in 0..10 {
-        send_datagram(&mut pair, id);
-    }
+    let mut substreams = pair.pipes.iter().filter_map(|pipe| pipe.substreams[1]);
+    let urgent = substreams
+        .find(|substream| substream.slot == Slot::URGENT)
+        .unwrap();
+    pair.ends[1].session.take_datagrams(urgent, true);
     pair.run(100);
-    let mut pipes = pair.pipes.iter_mut();
-    let first = pipes.find(|it| it.substreams[0].unwrap().slot == Slot::DATAGRAMS);
-    first.unwrap().stalled_until = pair.now + Duration::from_secs(9);
-    for _ in 0..40 {
+
+    for is_lost in [true, false, false] {
         send_datagram(&mut pair, id);
-        pair.run(6);
+        pair.run(2);
+
+        let datagram = pair.ends[0].session.poll_datagram().unwrap();
+        if !is_lost {
+            pair.ends[1].session.on_datagram(&datagram);
+        }
     }
-    pair.run(42);
-    assert_eq!(pair.received(1, id), 49_000);
+    pair.run(2);
+    assert_eq!(pair.received(1, id), 2_000);
+
+    pair.disconnect(wire);
+    pair.connect(Carrier::Tcp, 10, 40);
+    pair.run(200);
+    send_datagram(&mut pair, id);
+    pair.run(100);
+    assert_eq!(pair.received(1, id), 3_000);
 }
 
 #[test]

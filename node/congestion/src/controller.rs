@@ -22,7 +22,7 @@ const PACKET_BYTES: f64 = 1_500.0;
 const USED_SHARE_MIN: f64 = 0.7;
 
 /// Loss is heavy above this share of about the last `LOSS_MEMORY_BYTES`.
-const HEAVY_LOSS: f64 = 0.1;
+pub(crate) const HEAVY_LOSS: f64 = 0.1;
 const LOSS_MEMORY_BYTES: f64 = 400e3;
 
 /// A few losses among the first packets are no evidence.

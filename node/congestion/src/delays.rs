@@ -18,7 +18,7 @@ const QUEUE_SHARE: f64 = 0.4;
 pub(crate) const QUEUE_MARGIN: Duration = Duration::from_millis(15);
 
 /// A shorter queue cannot be told from jitter.
-const QUEUE_MIN: Duration = Duration::from_millis(5);
+pub(crate) const QUEUE_MIN: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Delays {

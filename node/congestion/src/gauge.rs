@@ -4,13 +4,19 @@ use std::time::Duration;
 
 use opus_core::Time;
 
+use crate::{controller::HEAVY_LOSS, delays::QUEUE_MIN};
+
 /// The weight of a packet falls to 1/e in this time.
 const MEMORY: Duration = Duration::from_secs(5);
 
 /// A quiet connection remembers this many packets, however old they are.
 const REMEMBERED_MIN: f64 = 100.0;
 
-/// Fewer packets say nothing.
+/// See [`PathQuality`].
+const TCP_LOSS: f64 = 0.01;
+const DETOUR_LOSS: f64 = 0.07;
+
+/// Fewer packets prove nothing.
 const EVIDENCE_MIN: f64 = 20.0;
 
 /// Packets since the start of a connection.
@@ -20,6 +26,33 @@ pub struct PacketTotals {
     pub lost: u64,
 }
 
+/// What a connection has measured about its path.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct PathQuality {
+    /// The least round trip so far.
+    pub rtt_min: Duration,
+    /// The smoothed round trip. Unlike a ping on a stream, it contains no repairs.
+    pub rtt: Duration,
+    /// The share of recent packets that were lost, once enough were sent.
+    pub loss: Option<f64>,
+    /// Whether the loss is clearly above the 5 % that repairs cope with.
+    pub needs_detour: bool,
+    /// Whether it has ever been clearly above 1 %, which slows TCP even on a short path.
+    pub was_lossy: bool,
+}
+
+impl PathQuality {
+    /// Whether a full window is likely to contain a lost packet.
+    pub fn is_lossy(&self) -> bool {
+        self.loss.is_some_and(|loss| loss >= 0.003)
+    }
+
+    /// Whether the path has a queue or heavy loss, and so may be full.
+    pub fn is_strained(&self) -> bool {
+        self.rtt > self.rtt_min + QUEUE_MIN || self.loss.is_some_and(|loss| loss > HEAVY_LOSS)
+    }
+}
+
 /// The recent loss of one connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LossGauge {
@@ -27,6 +60,7 @@ pub struct LossGauge {
     totals: PacketTotals,
     sent: f64,
     lost: f64,
+    was_lossy: bool,
 }
 
 impl LossGauge {
@@ -38,11 +72,30 @@ impl LossGauge {
         self.lost = kept * self.lost + totals.lost.saturating_sub(self.totals.lost) as f64;
         self.totals = totals;
         self.updated_at = now;
+        self.was_lossy |= self.exceeds(TCP_LOSS);
     }
 
     /// From 0 to 1, once enough packets were sent.
     pub fn share(&self) -> Option<f64> {
         (self.sent >= EVIDENCE_MIN).then(|| (self.lost / self.sent).min(1.0))
+    }
+
+    /// Completes the measurements of a connection.
+    pub fn quality(&self, rtt_min: Duration, rtt: Duration) -> PathQuality {
+        PathQuality {
+            rtt_min,
+            rtt,
+            loss: self.share(),
+            needs_detour: self.exceeds(DETOUR_LOSS),
+            was_lossy: self.was_lossy,
+        }
+    }
+
+    /// Whether the loss is above `share` by more than chance easily explains.
+    fn exceeds(&self, share: f64) -> bool {
+        let expected = share * self.sent;
+
+        self.sent >= EVIDENCE_MIN && self.lost > expected + 1.5 * expected.sqrt()
     }
 
     /// The number of packets on which the share rests.

@@ -12,12 +12,14 @@
 mod controller;
 mod delays;
 mod gauge;
+mod priority;
 mod round;
 mod upgrade;
 
 pub use crate::{
     controller::Controller,
-    gauge::{LossGauge, PacketTotals},
+    gauge::{LossGauge, PacketTotals, PathQuality},
+    priority::{DatagramGate, SubstreamPriority, timed_priority},
     round::Ack,
     upgrade::{QuicUpgrade, is_distant},
 };

@@ -31,7 +31,6 @@ pub(crate) mod fuzz;
 mod hosts;
 mod mdns;
 mod muxer;
-mod packets;
 mod probe;
 mod program;
 mod proxy;
@@ -42,6 +41,7 @@ mod sessions;
 mod socket;
 mod stream;
 mod substream;
+mod unordered;
 mod verify;
 
 use std::{

@@ -2,15 +2,17 @@
 //! are delivered.
 
 use std::{
+    collections::VecDeque,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use bytes::{Bytes, BytesMut};
+use libp2p::Stream;
 use opus_core::NodeId;
 use opus_model::Class;
 use opus_relay::Forward;
-use opus_swarm::frames::{Plane, Wake};
+use opus_swarm::frames::{Plane, TimedBatch, TimedTransport, Wake};
 use opus_transport::data::Data;
 
 use crate::{
@@ -72,10 +74,16 @@ impl Plane for TamperingRelay {
         more
     }
 
-    fn fill_stripes(&self, peer: NodeId, outs: &mut [BytesMut], budget: usize) -> bool {
-        let more = self.data.fill_stripes(peer, outs, budget);
-        for out in outs {
-            self.tamper(out);
+    fn timed_transport(&self, stream: &mut Stream) -> Option<Box<dyn TimedTransport>> {
+        self.data.timed_transport(stream)
+    }
+
+    fn fill_timed(&self, peer: NodeId, out: &mut VecDeque<TimedBatch>, budget: usize) -> bool {
+        let more = self.data.fill_timed(peer, out, budget);
+        for batch in out {
+            let mut bytes = BytesMut::from(&batch.bytes[..]);
+            self.tamper(&mut bytes);
+            batch.bytes = bytes.freeze();
         }
         more
     }

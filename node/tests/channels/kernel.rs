@@ -20,7 +20,7 @@ use tokio::{
 use tun_rs::{AsyncDevice, DeviceBuilder};
 
 use crate::{
-    loss::{DELAY, DROP_RATE, RATES, Remedies, compare},
+    loss::{DELAY, DROP_RATE, assert_tcp_recovers},
     node::{Link, Over},
     wire::{Wire, socket_addr},
 };
@@ -33,8 +33,8 @@ const FAR: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 2);
 const INSIDE: &str = "CHANNELS_TEST_IN_NAMESPACE";
 
 #[tokio::test]
-#[ignore = "long: five minutes of real time on an idle machine; needs routers"]
-async fn copies_cut_late_frames_over_kernel_tcp() {
+#[ignore = "long: two minutes of real time on an idle machine; needs routers"]
+async fn late_frames_are_bounded_over_kernel_tcp() {
     if std::env::var_os(INSIDE).is_none() {
         let inside = Command::new("unshare")
             .args(["--user", "--map-root-user", "--net", "--kill-child"])
@@ -55,11 +55,7 @@ async fn copies_cut_late_frames_over_kernel_tcp() {
         clock: Clock::new(),
         source_dials: false,
     };
-    let mut ratios = Vec::new();
-    for rate in RATES {
-        ratios.push(compare(link, Remedies::All, rate, &to).await);
-    }
-    assert!(ratios.iter().all(|&ratio| ratio <= 0.25), "{ratios:?}");
+    assert_tcp_recovers(link, &to).await;
 }
 
 /// Starts the device. The result has no address.

@@ -1,22 +1,19 @@
 //! Measures how many timed frames a lost packet delays, with one substream and with the remedies:
-//! copies on a second connection, and parallel streams over QUIC.
+//! parallel streams and datagrams of QUIC.
 
 use std::{
-    collections::BTreeSet,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    collections::{BTreeSet, VecDeque},
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
 use bytes::{Bytes, BytesMut};
-use libp2p::{Multiaddr, multiaddr::Protocol};
+use libp2p::{Multiaddr, Stream, multiaddr::Protocol};
 use opus_core::NodeId;
 use opus_model::Class;
 use opus_swarm::{
     Clock,
-    frames::{Plane, Wake},
+    frames::{Plane, TimedBatch, TimedTransport, Wake},
 };
 use opus_transport::data::Data;
 use tokio::time::{interval, sleep};
@@ -35,11 +32,11 @@ const FRAMES: u64 = 5_000;
 
 /// The rates of docs/reference/performance.md: the interval in milliseconds, and the payload in
 /// bytes.
-pub(crate) const RATES: [(u64, usize); 5] = [(5, 100), (4, 24), (3, 24), (2, 24), (2, 100)];
+const RATES: [(u64, usize); 5] = [(5, 100), (4, 24), (3, 24), (2, 24), (2, 100)];
 
 /// The remedies that a link may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Remedies {
+enum Remedies {
     None,
     ParallelStreams,
     All,
@@ -51,8 +48,6 @@ struct Watched {
     clock: Clock,
     remedies: Remedies,
     punctual: Mutex<BTreeSet<u64>>,
-    /// Data frames that arrived, with all copies.
-    arrived: AtomicU64,
 }
 
 impl Plane for Watched {
@@ -66,7 +61,6 @@ impl Plane for Watched {
 
     fn received(&self, peer: NodeId, frames: &mut Vec<Bytes>) -> bool {
         for frame in frames.iter().filter(|frame| frame[17] == 0) {
-            self.arrived.fetch_add(1, Relaxed);
             let frame = Arrived::read(self.clock.now(), &frame.slice(60..));
             if frame.took <= DEADLINE {
                 self.punctual.lock().unwrap().insert(frame.number);
@@ -79,14 +73,21 @@ impl Plane for Watched {
         self.data.fill(peer, out, budget)
     }
 
-    fn fill_stripes(&self, peer: NodeId, outs: &mut [BytesMut], budget: usize) -> bool {
-        self.remedies != Remedies::None && self.data.fill_stripes(peer, outs, budget)
+    fn timed_transport(&self, stream: &mut Stream) -> Option<Box<dyn TimedTransport>> {
+        if self.remedies == Remedies::None {
+            return None;
+        }
+
+        self.data.timed_transport(stream)
     }
 
-    fn copy(&self, peer: NodeId, batch: &[u8], out: &mut BytesMut) {
-        if self.remedies == Remedies::All {
-            self.data.copy(peer, batch, out);
+    fn fill_timed(&self, peer: NodeId, out: &mut VecDeque<TimedBatch>, budget: usize) -> bool {
+        let more = self.data.fill_timed(peer, out, budget);
+        for batch in out {
+            batch.is_repairable |= self.remedies == Remedies::ParallelStreams;
         }
+
+        more
     }
 }
 
@@ -105,7 +106,6 @@ struct Fate {
     late: u64,
     /// Frames that the sink's program did not get.
     missed: u64,
-    copies: u64,
 }
 
 impl Pair {
@@ -118,7 +118,6 @@ impl Pair {
                     clock: link.clock,
                     remedies,
                     punctual: Mutex::default(),
-                    arrived: AtomicU64::default(),
                 })))
             };
             let node = Node::start(link, index, dial, watched).await;
@@ -152,7 +151,6 @@ impl Pair {
     /// Sends `frames` at `rate`, and waits for the last ones.
     async fn send(&mut self, frames: u64, (every_ms, length): (u64, usize)) -> Fate {
         let (first, received) = (self.sent, self.received.count());
-        let arrived = self.sink.arrived.load(Relaxed);
         let mut tick = interval(Duration::from_millis(every_ms));
         self.sent += frames;
         for number in first..self.sent {
@@ -163,44 +161,53 @@ impl Pair {
         Fate {
             late: frames - self.sink.punctual.lock().unwrap().range(first..).count() as u64,
             missed: frames - (self.received.count() - received) as u64,
-            copies: (self.sink.arrived.load(Relaxed) - arrived).saturating_sub(frames),
         }
     }
+}
 
-    /// Sends until copies arrive. That takes three stalls, a dial, and three more stalls.
-    async fn send_until_copied(&mut self, rate: (u64, usize)) {
-        for _ in 0..4 {
-            if self.send(1_500, rate).await.copies > 0 {
-                return;
-            }
-        }
-        panic!("no copies flow");
+async fn measure(
+    link: Link,
+    remedies: Remedies,
+    rate: (u64, usize),
+    wire: &impl AsyncFn(&Multiaddr) -> Wire,
+) -> Fate {
+    let mut pair = Pair::start(link, remedies, wire).await;
+    // Warm up until all substreams are open.
+    pair.send(500, rate).await;
+
+    // Let the congestion window adapt to the losses.
+    pair.wire.lossy.store(true, Relaxed);
+    pair.send(1_500, rate).await;
+
+    pair.send(FRAMES, rate).await
+}
+
+/// TCP has no remedy. A loss delays the frames of about a round trip, and no others.
+pub(crate) async fn assert_tcp_recovers(link: Link, wire: &impl AsyncFn(&Multiaddr) -> Wire) {
+    for rate @ (every_ms, length) in RATES {
+        let late = measure(link, Remedies::All, rate, wire).await.late as f64 / FRAMES as f64;
+        eprintln!(
+            "Tcp, {} frames/s of {length} B: {:.1} % late",
+            1_000 / every_ms,
+            100.0 * late
+        );
+
+        let frames_per_stall = (3 * DELAY).div_duration_f64(Duration::from_millis(every_ms));
+        assert!((DROP_RATE..DROP_RATE * frames_per_stall).contains(&late));
     }
 }
 
 /// Returns the late or missed frames with `remedies`, divided by those on one substream, whichever
 /// ratio is worse.
-pub(crate) async fn compare(
+async fn compare(
     link: Link,
     remedies: Remedies,
     rate: (u64, usize),
     wire: &impl AsyncFn(&Multiaddr) -> Wire,
 ) -> f64 {
-    let mut fates = Vec::new();
-    for remedies in [Remedies::None, remedies] {
-        let mut pair = Pair::start(link, remedies, wire).await;
-        // Warm up until all substreams are open.
-        pair.send(500, rate).await;
-        pair.wire.lossy.store(true, Relaxed);
-        if remedies == Remedies::All {
-            pair.send_until_copied(rate).await;
-        } else {
-            // Let the congestion window adapt to the losses.
-            pair.send(1_500, rate).await;
-        }
-        fates.push(pair.send(FRAMES, rate).await);
-    }
-    let (one, remedy) = (fates[0], fates[1]);
+    let one = measure(link, Remedies::None, rate, wire).await;
+    let remedy = measure(link, remedies, rate, wire).await;
+
     let percent = |count| count as f64 * 100.0 / FRAMES as f64;
     eprintln!(
         "{:?}, {} frames/s of {} B: {:.1} % late on one substream, {:.1} % with {remedies:?}; \
@@ -228,25 +235,14 @@ async fn lossy_wire(listener: &Multiaddr) -> Wire {
     }
 }
 
-async fn cuts_late_frames_to_a_quarter(over: Over) {
-    let mut link = on_loopback(over);
-    for rate in RATES {
-        // Copies must work whichever end has dialled.
-        link.source_dials = !link.source_dials;
-        assert!(compare(link, Remedies::All, rate, &lossy_wire).await <= 0.25);
-    }
-}
-
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn late_frames_fall_to_a_quarter_over_quic() {
-    cuts_late_frames_to_a_quarter(Over::Quic).await;
-}
-
-#[tokio::test(start_paused = true)]
-#[ignore = "slow"]
-async fn late_frames_fall_to_a_quarter_over_tcp() {
-    cuts_late_frames_to_a_quarter(Over::Tcp).await;
+    let mut link = on_loopback(Over::Quic);
+    for rate in RATES {
+        link.source_dials = !link.source_dials;
+        assert!(compare(link, Remedies::All, rate, &lossy_wire).await <= 0.25);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -258,26 +254,6 @@ async fn parallel_streams_alone_cut_late_frames() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
-async fn copies_flow_only_while_packets_are_lost() {
-    let (rate, link) = (RATES[0], on_loopback(Over::Tcp));
-    for over in [Over::Tcp, Over::Quic] {
-        let mut pair = Pair::start(Link { over, ..link }, Remedies::All, lossy_wire).await;
-        for _ in 0..2 {
-            assert_eq!(pair.send(1_000, rate).await.copies, 0, "{over:?}");
-            pair.wire.lossy.store(true, Relaxed);
-            pair.send_until_copied(rate).await;
-            pair.wire.lossy.store(false, Relaxed);
-            let lossless = pair.send(200, rate).await;
-            assert_eq!((lossless.copies, lossless.missed), (200, 0), "{over:?}");
-            sleep(Duration::from_mins(2)).await;
-        }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn thick_flows_are_not_copied() {
-    let mut pair = Pair::start(on_loopback(Over::Tcp), Remedies::All, lossy_wire).await;
-    pair.wire.lossy.store(true, Relaxed);
-    let fate = pair.send(2_000, (4, 1_000)).await;
-    assert!(fate.late > 0 && fate.copies == 0, "{fate:?}");
+async fn late_frames_are_bounded_over_tcp() {
+    assert_tcp_recovers(on_loopback(Over::Tcp), &lossy_wire).await;
 }

@@ -31,7 +31,7 @@ use crate::time::{keep_pace, until};
 
 pub(crate) const OVERLAY: OverlayId = OverlayId(7);
 const KEY: [u8; 32] = [9; 32];
-/// Time after which a connection without copies closes. No machine keeps it open here.
+/// Time after which a connection  closes. No machine keeps it open here.
 const IDLE: Duration = Duration::from_hours(1);
 /// Attachment id of the only sink.
 const ATT: u32 = 1;

@@ -15,7 +15,7 @@ mod source;
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use opus_core::{NodeId, Time};
@@ -30,7 +30,10 @@ pub use self::{
     source::{FrameMarks, LISTING_TIMEOUT, SendBatch, SendError, Taken},
 };
 use self::{queue::SinkQueue, senders::LocalSenders};
-use crate::traffic::{Tally, Traffic};
+use crate::{
+    net::quic::QuicHandle,
+    traffic::{Tally, Traffic},
+};
 
 /// Maximum queued events. Overflow: the newest is dropped, counted, and reported by `doctor`.
 const EVENTS_MAX: usize = 1_024;
@@ -54,6 +57,8 @@ pub struct Data {
 struct PlaneState {
     forward: Forward,
     wakes: BTreeMap<NodeId, Wake>,
+    /// The connection of each channel that sends over QUIC.
+    paths: BTreeMap<NodeId, Arc<QuicHandle>>,
     /// Payload of the frames that were handed to the connections.
     tally: Tally,
     sinks: BTreeMap<u32, SinkQueue>,
@@ -78,6 +83,7 @@ impl Data {
                 senders: LocalSenders::new(forward.me()),
                 forward,
                 wakes: BTreeMap::new(),
+                paths: BTreeMap::new(),
                 tally: Tally::default(),
                 sinks: BTreeMap::new(),
                 events: VecDeque::new(),
@@ -165,7 +171,7 @@ impl Data {
     pub fn count_upload(&self) {
         let totals = self.traffic.meter().totals();
         let uploaded = Uploaded {
-            bytes: totals.remote,
+            bytes: self.traffic.sample_paths(self.clock.now()),
             limit_waits: totals.limit_waits,
         };
         self.mutate(|forward, now| forward.count_upload(now, uploaded));
@@ -220,13 +226,6 @@ impl Data {
             if let Some(wake) = inner.wakes.get(&peer) {
                 wake.wake();
             }
-        }
-        if let Some(wake) = inner
-            .forward
-            .poll_stalled()
-            .and_then(|it| inner.wakes.get(&it))
-        {
-            wake.report_stalls();
         }
         while let Some(event) = inner.forward.poll_event() {
             self.on_event(inner, event);

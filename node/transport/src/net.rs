@@ -14,6 +14,7 @@ pub mod endpoint;
 pub(crate) mod expiry;
 mod gather;
 pub(crate) mod keep;
+pub(crate) mod layers;
 pub mod limits;
 pub mod peers;
 pub mod protocols;

@@ -17,6 +17,7 @@ mod ports;
 mod stale;
 mod stream;
 mod tally;
+mod timed;
 mod transport;
 mod zones;
 
@@ -25,12 +26,12 @@ use std::{
     net::IpAddr,
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
 
 use libp2p::Multiaddr;
-use opus_core::NodeId;
+use opus_core::{NodeId, Time};
 use opus_site::lending::NARROW_BYTES_PER_S;
 use opus_swarm::meter::{Direction, Meter, Route, Transport, Zone};
 use tokio::sync::watch;
@@ -45,6 +46,7 @@ pub use self::{
     clients::metered_socket,
     ports::Ports,
     stream::{Counted, Metered},
+    timed::timed_transport,
     transport::metered,
 };
 use crate::{
@@ -61,6 +63,8 @@ struct TrafficState {
     meter: Meter,
     zones: Zones,
     quic_paths: QuicPaths,
+    /// The bytes that peers beyond the line have acknowledged over QUIC.
+    quic_remote_bytes: AtomicU64,
     /// Bounded by the connections of one second, after which the loop takes it.
     busy_over_tcp: Mutex<BTreeSet<NodeId>>,
     /// Payload other than frames. The data plane counts frames under its own lock.
@@ -80,6 +84,21 @@ impl Traffic {
     /// The measurements of the QUIC connections.
     pub fn quic_paths(&self) -> &QuicPaths {
         &self.0.quic_paths
+    }
+
+    /// Samples the QUIC connections, and returns all bytes that have crossed the line so far.
+    pub(crate) fn sample_paths(&self, now: Time) -> u64 {
+        self.0.quic_paths.sample(now, |ip, bytes| {
+            let route = self.route_to(ip, Transport::Quic);
+            if route.zone == Zone::Remote {
+                self.0.quic_remote_bytes.fetch_add(bytes.acked, Relaxed);
+            }
+            if bytes.lost > 0 {
+                self.meter().count_lost(route, bytes.sent, bytes.lost);
+            }
+        });
+
+        self.meter().totals().remote + self.0.quic_remote_bytes.load(Relaxed)
     }
 
     /// Takes the peers with which data has passed over TCP since the last call, except on loopback.

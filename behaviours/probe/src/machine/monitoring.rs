@@ -177,6 +177,17 @@ impl Probe {
 
     /// Emits the link states if a report is due.
     pub(super) fn on_report_due(&mut self, now: Time) {
+        for peer in self.monitor.peers() {
+            if let Some(seconds) = self
+                .monitor
+                .get_mut(peer)
+                .and_then(|link| link.poll_unanswered(now))
+            {
+                self.outputs
+                    .push_back(Output::Event(Event::Unanswered { peer, seconds }));
+            }
+        }
+
         if let Some(states) = self.monitor.poll_report(now, self.shared_clock()) {
             let event = Event::LinkStates(states);
             self.outputs.push_back(Output::Event(event));

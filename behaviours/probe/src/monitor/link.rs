@@ -8,10 +8,10 @@ use std::time::Duration;
 use opus_core::Time;
 
 use crate::{
-    command::{Estimate, Frames},
+    command::{Estimate, Frames, TransportSample},
     delay::{Delays, Liveness, Quantiles, RTO_FIRST, Silence},
     loss::Losses,
-    monitor::pairs::{Lateness, Pairs},
+    monitor::pairs::{Lateness, PROBE_TIMEOUT, Pairs},
     outage::Prior,
     ring::{SLOT_US, SlotWord, Slots},
 };
@@ -28,6 +28,16 @@ const APART_MAX: Duration = Duration::from_secs(1);
 
 /// Recent slots whose outcome may still be unknown. A pair stays open for at most 2.5 s.
 const OPEN_SLOTS: u64 = 26;
+
+/// Beyond four round trips, a transport needs this long at most to repair random loss.
+const REPAIR_MARGIN: Duration = Duration::from_millis(150);
+
+/// A link that the transport measures is presumed to have no outage until it shows one. The usual
+/// prior would give each young plan a second path.
+const TRANSPORT_PRIOR: Prior = Prior {
+    loss: 1e-3,
+    outage: 1e-5,
+};
 
 /// The wall clock that nodes share, to the accuracy of their system clocks.
 #[derive(Clone, Copy, Debug)]
@@ -86,6 +96,10 @@ pub(crate) struct MonitoredLink {
     pair_at: Time,
     /// Probing pauses until this time, because acknowledgements supply the samples.
     busy_until: Time,
+    /// The transport's last two samples; the newest is first.
+    transport: Option<[TransportSample; 2]>,
+    replied_at: Option<Time>,
+    unanswered_s: u32,
 }
 
 impl MonitoredLink {
@@ -125,7 +139,38 @@ impl MonitoredLink {
 
     /// Permitted one-way delay above the minimum.
     pub(crate) fn slack(&self) -> Duration {
-        self.rtt.as_ref().map_or(RTO_FIRST, Quantiles::slack)
+        match self.transport_rtt() {
+            Some(rtt) => 4 * rtt + REPAIR_MARGIN,
+            None => self.rtt.as_ref().map_or(RTO_FIRST, Quantiles::slack),
+        }
+    }
+
+    pub(crate) fn on_transport(&mut self, sample: Option<TransportSample>) {
+        if self.transport.is_none() && sample.is_some() {
+            // The history belongs to another connection.
+            self.losses = Losses::default();
+        }
+
+        self.transport =
+            sample.map(|sample| [sample, self.transport.map_or(sample, |[last, _]| last)]);
+    }
+
+    /// Counts a second. Returns their number while a link that has worked brings no replies.
+    pub(crate) fn poll_unanswered(&mut self, now: Time) -> Option<u32> {
+        let is_silent = now.since(self.replied_at?.max(self.busy_until)) >= PROBE_TIMEOUT;
+        self.unanswered_s = if is_silent {
+            self.unanswered_s.saturating_add(1)
+        } else {
+            0
+        };
+
+        is_silent.then_some(self.unanswered_s)
+    }
+
+    /// One high sample may stem from a burst.
+    fn transport_rtt(&self) -> Option<Duration> {
+        self.transport
+            .map(|[last, before]| last.rtt.min(before.rtt))
     }
 
     fn rto(&self) -> Duration {
@@ -146,6 +191,8 @@ impl MonitoredLink {
             in_time,
             sent_us,
         } = reply;
+        self.replied_at = Some(now);
+
         let slack = self.slack();
         let back_us = self.reply_lateness.late_us(now, sent_us);
         let both_in_time = in_time & 1 == 1 && Duration::from_micros(back_us.into()) <= slack;
@@ -190,7 +237,8 @@ impl MonitoredLink {
     }
 
     fn count_delay(&mut self, now: Time, rtt: Duration) {
-        self.delays.count(now, rtt);
+        self.delays
+            .count(now, rtt.min(self.transport_rtt().unwrap_or(rtt)));
         self.rtt = self.delays.quantiles();
     }
 
@@ -238,12 +286,34 @@ impl MonitoredLink {
 
     /// Current estimates; `None` before the first round trip.
     pub(crate) fn estimate(&self, prior: Prior) -> Option<Estimate> {
-        Some(Estimate {
+        let prior = if self.transport.is_some() {
+            TRANSPORT_PRIOR
+        } else {
+            prior
+        };
+        let mut estimate = Estimate {
             rtt: self.rtt?,
             planned: self.losses.planned(prior),
             expected: self.losses.expected(prior),
             liveness: self.liveness,
-        })
+        };
+
+        if let Some([last, _]) = self.transport {
+            let rtt_us = u32::try_from(self.transport_rtt()?.as_micros()).unwrap_or(u32::MAX);
+            let high_us = rtt_us.saturating_add(rtt_us / 16);
+
+            estimate.rtt = Quantiles {
+                min_us: estimate.rtt.min_us.min(rtt_us),
+                mean_us: estimate.rtt.mean_us.min(rtt_us),
+                p95_us: high_us,
+                p99_us: high_us,
+            }
+            .clamped();
+            estimate.planned.loss = last.loss;
+            estimate.expected.loss = last.loss;
+        }
+
+        Some(estimate)
     }
 
     /// The slots up to and including `newest`.

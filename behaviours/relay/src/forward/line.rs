@@ -14,7 +14,7 @@ use crate::{
     overlay::failover::wire::EDGE_TAG,
     peer::{
         PeerIndex, PendingControl,
-        line_link::{INTERVAL, LineLink, QUERY_BYTES, REPORT_BYTES, Report},
+        line_link::{INTERVAL, LineLink, PathCounts, QUERY_BYTES, REPORT_BYTES, Report},
     },
 };
 
@@ -30,6 +30,13 @@ impl Forward {
         self.link_up(now, peer);
         if let Some(at) = self.peers.find(peer) {
             self.peers.measure(at);
+        }
+    }
+
+    /// Reports the counts of a channel over QUIC. Call it before frames arrive or leave.
+    pub fn set_path(&mut self, now: Time, peer: NodeId, counts: PathCounts) {
+        if let Some(link) = self.peers.find(peer).and_then(|at| self.peers.link_mut(at)) {
+            link.set_path(now, counts);
         }
     }
 
@@ -153,7 +160,9 @@ impl Forward {
         if bytes > 0 {
             let wire = link.on_written(now, bytes);
             if !link.is_mute() {
-                self.line.on_written(now, at, wire);
+                // Over QUIC, the bytes count once they are acknowledged.
+                self.line
+                    .on_written(now, at, if link.path.is_some() { 0 } else { wire });
             }
         }
         if !link.is_query_due(now) {

@@ -1,29 +1,20 @@
-//! Handles received control frames and frames that arrived early, and watches links for stalls.
-
-use std::time::Duration;
+//! Handles received control frames and frames that arrived early.
 
 use bytes::Bytes;
-use opus_core::{NodeId, Offence, OverlayId, Time};
+use opus_core::{Offence, OverlayId, Time};
 
 use super::Forward;
 use crate::{
     command::FrameResult,
     digest::{Digest, Top},
     flow::FlowRef,
-    header::{BODY_BYTES, FrameKind, Header, LEFT_UNIT_US, low, sealed, u64_at},
+    header::{BODY_BYTES, FrameKind, Header, low, sealed, u64_at},
     overlay::failover::wire::EdgeMessage,
-    peer::{PeerIndex, stalls::FrameTiming},
+    peer::PeerIndex,
     predecessor::Statement,
 };
 
 impl Forward {
-    /// Returns a neighbour whose timed frames are stalled by lost packets, and would profit from
-    /// copies. While that lasts, it is returned again after 1 to 30 s. Call it after each batch of
-    /// frames, because only the latest report is kept.
-    pub fn poll_stalled(&mut self) -> Option<NodeId> {
-        self.out.stalled.take()
-    }
-
     /// Number of frames with an invalid signature or tag that the open `overlay` has received.
     pub fn forged(&self, overlay: OverlayId) -> u64 {
         let flows = self
@@ -40,31 +31,6 @@ impl Forward {
         let slot = self.tags.get(&header.flow)?.overlay;
         let overlay = self.overlays[slot as usize].as_ref()?;
         Some(sealed(&overlay.keys.current, header, content))
-    }
-
-    /// Checks the timing of a frame from `peer` for a clock jump and for a stall.
-    pub(super) fn watch_timing(
-        &mut self,
-        now: Time,
-        peer: PeerIndex,
-        header: &Header,
-        body: &[u8],
-        transit: Duration,
-    ) {
-        self.doubt_clock(now, peer, transit);
-        if !self.may_copy(header, body) {
-            return;
-        }
-        let peer = self.peers.get_mut(peer);
-        let timing = FrameTiming {
-            bytes: body.len(),
-            left: Duration::from_micros(u64::from(header.left) * LEFT_UNIT_US),
-            delay: peer.delay,
-            queueing: transit.saturating_sub(peer.delay),
-        };
-        if peer.receiver.stalls.on_frame(now, timing) {
-            self.out.stalled = Some(peer.id);
-        }
     }
 
     pub(super) fn on_digest(

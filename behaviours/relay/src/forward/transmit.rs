@@ -2,17 +2,15 @@
 //!
 //! A substream is reliable, but a lost packet delays everything behind it. QUIC confines that delay
 //! to one stream, so a channel has *parallel streams* in addition to its first substream. Timed
-//! frames and per-frame replies tolerate reordering and use them in turn. All other frames need
+//! frames and per-frame replies tolerate reordering, and each batch takes one. Other frames need
 //! their order and stay on the first substream. Timed frames therefore never wait behind data that
 //! a complete flow has passed to the transport.
 //!
 //! Frames on parallel streams have no hop sequence number. A gap in the hop sequence thus still
 //! means a loss, and a delayed stream triggers no retransmission request. If a parallel stream
 //! breaks, acknowledgement timeouts recover its frames.
-//!
-//! TCP has no independent streams, and those of QUIC share one congestion window. If the neighbour
-//! reports stalls, the driver therefore sends copies of the timed frames over a second connection.
-//! The duplicate window drops the later of each pair.
+
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, OverlayId, Time};
@@ -23,15 +21,42 @@ use crate::{
     context::ControlHeader,
     flow::FlowRef,
     header::{
-        BODY_BYTES, COPY, DELAY_ACK, FLAG_COMPLETE, FrameKind, HEADER_BYTES, Header, Hop, PARALLEL,
-        data_of, is_copy, is_kept, rewrite, tag_and_seq,
+        BODY_BYTES, DELAY_ACK, FrameKind, HEADER_BYTES, Header, Hop, PARALLEL, data_of, rewrite,
+        tag_and_seq,
     },
     peer::{PeerIndex, PendingControl},
 };
 
-/// Bytes written to one parallel stream per turn: most of a packet. A lost packet delays every
-/// stream that has data in it.
-const TURN_BYTES: usize = 1_024;
+/// Frames without time for a repair leave in batches of about one packet, so that a loss hits few.
+const PACKET_BYTES: usize = 1_024;
+
+/// A batch outlives its deadline by this much. Otherwise resets would hide a backlog in the
+/// transport, and the link's window would not shrink.
+const GRACE: Duration = Duration::from_millis(250);
+
+/// The lifetime of replies and queries.
+const CONTROL_LIFETIME: Duration = Duration::from_secs(5);
+
+/// Frames for one parallel stream.
+#[derive(Clone, Debug)]
+pub struct ParallelBatch {
+    /// Whole frames, with their length fields.
+    pub bytes: Bytes,
+    /// The time after which the transport should give up.
+    pub lifetime: Duration,
+    /// Whether the repetition of a lost packet would still be in time.
+    pub is_repairable: bool,
+}
+
+impl ParallelBatch {
+    fn of_control(out: &mut BytesMut) -> Option<Self> {
+        (!out.is_empty()).then(|| Self {
+            bytes: out.split().freeze(),
+            lifetime: CONTROL_LIFETIME,
+            is_repairable: true,
+        })
+    }
+}
 
 /// On whose behalf this node sends a frame, in ascending order of priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,13 +137,12 @@ impl Forward {
     /// Like [`Forward::poll_send`], but for frames that may use parallel streams: timed frames and
     /// per-frame replies. Call it before `poll_send`.
     ///
-    /// `outs` has an empty buffer for each writable stream. Together they receive up to `budget`
-    /// bytes plus one frame. Returns whether more such frames are pending.
+    /// Appends up to `budget` bytes plus one frame. Returns whether more such frames are pending.
     pub fn poll_parallel(
         &mut self,
         now: Time,
         peer: NodeId,
-        outs: &mut [BytesMut],
+        batches: &mut Vec<ParallelBatch>,
         budget: usize,
     ) -> bool {
         let Some(at) = self.peers.find(peer).filter(|&at| self.peers.get(at).up) else {
@@ -127,70 +151,60 @@ impl Forward {
         // The first substream may stay full for a long time, so new frames must wake the driver
         // again.
         self.peers.drained(at);
-        if !outs.is_empty() {
-            self.peers.get_mut(at).sender.set_parallel(true);
-            self.write_parallel(now, at, outs, budget);
-            self.peers.get_mut(at).sender.set_parallel(false);
-        }
+        self.peers.get_mut(at).sender.set_parallel(true);
+        self.write_parallel(now, at, batches, budget);
+        self.peers.get_mut(at).sender.set_parallel(false);
         let state = self.peers.get(at);
         (!state.timed.is_empty() && state.room() > 0)
             || state.control.iter().any(PendingControl::is_reply)
     }
 
-    /// Appends copies of the timed frames in `written`, which [`Forward::poll_send`] or
-    /// [`Forward::poll_parallel`] has just filled for `peer`. Frames beyond 128 kB/s for one
-    /// neighbour are not copied, and none are while the line is full.
-    pub fn copy_timed(&mut self, now: Time, peer: NodeId, mut written: &[u8], out: &mut BytesMut) {
-        let Some(at) = self.peers.find(peer).filter(|_| !self.line.is_full(now)) else {
-            return;
-        };
-        while let Some(head) = written.first_chunk::<HEADER_BYTES>()
-            && let Some((frame, rest)) = written.split_at_checked(HEADER_BYTES + data_of(head).0)
-        {
-            written = rest;
-            let body = &frame[HEADER_BYTES - BODY_BYTES..];
-            let may_copy = Header::read(body).is_ok_and(|header| self.may_copy(&header, body));
-            if may_copy && self.peers.get_mut(at).sender.take_copy(now, frame.len()) {
-                let start = out.len();
-                out.extend_from_slice(frame);
-                // The copy is outside the hop sequence, like a frame on a parallel stream.
-                out[start + 17] |= PARALLEL | COPY;
-            }
-        }
-    }
+    fn write_parallel(
+        &mut self,
+        now: Time,
+        at: PeerIndex,
+        batches: &mut Vec<ParallelBatch>,
+        budget: usize,
+    ) {
+        let mut out = BytesMut::new();
+        self.write_replies(now, at, &mut out, budget);
+        batches.extend(ParallelBatch::of_control(&mut out));
 
-    /// Whether `body` is a live timed frame, and not a copy itself. Planned frames have their own
-    /// redundancy, and trees with failover promise a number of copies.
-    pub(super) fn may_copy(&self, header: &Header, body: &[u8]) -> bool {
-        let is_timed = header.kind == FrameKind::Data && header.flags & FLAG_COMPLETE == 0;
-        if !is_timed || header.epoch != 0 || is_kept(body) || is_copy(body) {
-            return false;
-        }
-        let at = self.tags.get(&header.flow);
-        let overlay = at.and_then(|at| self.overlays[usize::from(at.overlay)].as_ref());
-        overlay.is_some_and(|overlay| !overlay.policy.has_failover)
-    }
+        let peer = self.peers.get(at);
+        let budget = budget.min(peer.room());
+        // The loss shows after a round trip, and the repetition takes one more way.
+        let repaired_at = now + 3 * peer.delay;
+        out.reserve(
+            budget.min(peer.timed.bytes() + (HEADER_BYTES - BODY_BYTES) * peer.timed.len()),
+        );
 
-    fn write_parallel(&mut self, now: Time, at: PeerIndex, outs: &mut [BytesMut], budget: usize) {
-        let mut turn = self.peers.get(at).sender.next_turn();
-        self.write_replies(now, at, &mut outs[turn % outs.len()], budget);
-        let budget = budget.min(self.peers.get(at).room());
         let mut written = 0;
-        while written < budget {
-            let out = &mut outs[turn % outs.len()];
-            let before = out.len();
-            self.write_timed(now, at, out, before + TURN_BYTES);
-            written += out.len() - before;
-            if written >= budget || self.peers.get(at).timed.is_empty() {
-                break;
+        while written < budget
+            && let Some(expires) = self.peers.get(at).timed.first_deadline()
+        {
+            let is_repairable = repaired_at < expires;
+            let size = if is_repairable {
+                budget - written
+            } else {
+                PACKET_BYTES
+            };
+            let deadline = self.write_timed(now, at, &mut out, size);
+
+            written += out.len();
+            if !out.is_empty() {
+                batches.push(ParallelBatch {
+                    bytes: out.split().freeze(),
+                    lifetime: deadline.since(now) + GRACE,
+                    is_repairable,
+                });
             }
-            turn += 1;
         }
+
+        // On the first substream, a query would overtake these frames.
         if written > 0 {
-            // On the first substream, a query would overtake these frames.
-            self.finish_batch(now, at, written, &mut outs[turn % outs.len()]);
+            self.finish_batch(now, at, written, &mut out);
+            batches.extend(ParallelBatch::of_control(&mut out));
         }
-        self.peers.get_mut(at).sender.end_turn(turn % outs.len());
     }
 
     /// Writes the per-frame replies and leaves other control frames queued in order.
@@ -247,23 +261,26 @@ impl Forward {
         });
     }
 
+    /// Returns the latest deadline of the written frames.
     pub(super) fn write_timed(
         &mut self,
         now: Time,
         at: PeerIndex,
         out: &mut BytesMut,
         budget: usize,
-    ) {
+    ) -> Time {
+        let mut deadline = now;
+
         while out.len() < budget {
             let peer = self.peers.get_mut(at);
-            let Some(item) = peer.timed.pop() else { return };
+            let Some(item) = peer.timed.pop() else { break };
             if !item.fits(now, peer.delay) {
                 self.on_expired(&item.frame);
                 continue;
             }
             let seq = if item.retransmittable {
                 let seq = peer.sender.next_hop_of(tag_and_seq(&item.frame));
-                // A parallel stream loses no frames, so the peer never requests any.
+                // The peer requests no frames of a parallel stream.
                 if peer.sender.hop_flags() & PARALLEL == 0 {
                     peer.losses.written(now, seq);
                 }
@@ -280,7 +297,10 @@ impl Forward {
             };
             out.extend_from_slice(&rewrite(&item.frame, hop));
             out.extend_from_slice(&item.frame[BODY_BYTES..]);
+            deadline = deadline.max(item.expires);
         }
+
+        deadline
     }
 
     /// Emits the loss counts of the link to `at` for all slots whose outcome is known.

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | the pace held the frames back, and each queue ended when it fell | confirmed |
 //! | the line had a queue, and the pace did not hold the frames back | confirmed |
-//! | several peers had a backlog, and no limit caused it | unconfirmed: loss looks the same |
+//! | several paths had a backlog with a queue or heavy loss, and no limit caused it | unconfirmed |
 //!
 //! A queue that lasts although the pace falls belongs to another user of the line, and says nothing
 //! about its rate.

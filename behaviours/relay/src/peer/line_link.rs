@@ -32,6 +32,9 @@ const WINDOW_FIRST: u64 = 256 << 10;
 const WINDOW_MAX: u64 = 32 << 20;
 /// The window grows below the first of these waits in the transport, and shrinks above the second.
 const BACKLOG: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(150));
+/// At 5 % loss, one packet of a large window needs this many repairs.
+const REPAIRS: u32 = 3;
+
 /// Memory of the least delay. It outlasts most uploads of the line's other users (RFC 6817, 2.5).
 const BASE_MEMORY: Duration = Duration::from_secs(300);
 /// A report describes the line for this long.
@@ -51,6 +54,17 @@ pub(crate) struct Report {
     pub(crate) back_us: u32,
 }
 
+/// What QUIC has measured on the connection of a channel.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PathCounts {
+    /// All acknowledged bytes on the wire, also those of other protocols.
+    pub acked_bytes: u64,
+    /// Whether packets were lost lately.
+    pub is_lossy: bool,
+    /// Whether the path has a queue or heavy loss.
+    pub is_strained: bool,
+}
+
 /// The sender's state of a link that crosses the line. Bytes include estimated packet headers.
 #[derive(Debug)]
 pub(crate) struct LineLink {
@@ -63,7 +77,8 @@ pub(crate) struct LineLink {
     /// Whether a query must leave even without frames.
     pub(crate) wants_query: bool,
     first_contact: FirstContact,
-    answers: bool,
+    /// Present over QUIC.
+    pub(crate) path: Option<LinkPath>,
     /// The wait in the transport, according to the last report.
     backlog: Duration,
     there: QueueingEstimator,
@@ -76,9 +91,17 @@ pub(crate) struct LineLink {
     pub(crate) has_base: bool,
 }
 
+/// The counts of the transport, and how far the estimate has used them.
+#[derive(Debug, Default)]
+pub(crate) struct LinkPath {
+    pub(crate) counts: PathCounts,
+    used_bytes: u64,
+}
+
 /// The queries that precede a peer's first report.
 #[derive(Debug, Default)]
 struct FirstContact {
+    is_answered: bool,
     first_queried_at: Option<Time>,
     /// The line's queue when the last query left.
     line_at_query: Duration,
@@ -100,7 +123,7 @@ impl LineLink {
             queried_at: Time::ZERO,
             wants_query: false,
             first_contact: FirstContact::default(),
-            answers: false,
+            path: None,
             backlog: Duration::ZERO,
             there: QueueingEstimator::default(),
             round_trip: QueueingEstimator::default(),
@@ -108,6 +131,27 @@ impl LineLink {
             reported: None,
             has_base: false,
         }
+    }
+
+    pub(crate) fn set_path(&mut self, now: Time, counts: PathCounts) {
+        let used_bytes = match &self.path {
+            Some(path) if self.carries_frames(now) && now - self.queried_at < QUIET + INTERVAL => {
+                path.used_bytes
+            }
+            // These bytes belong to other protocols.
+            Some(_) | None => counts.acked_bytes,
+        };
+
+        self.path = Some(LinkPath { counts, used_bytes });
+    }
+
+    /// Over QUIC: the bytes that have crossed the line since the last call. Reports lag behind lost
+    /// packets, and also cover frames that were reset.
+    pub(crate) fn take_carried(&mut self) -> Option<u64> {
+        let path = self.path.as_mut()?;
+        let before = std::mem::replace(&mut path.used_bytes, path.counts.acked_bytes);
+
+        Some(path.used_bytes.saturating_sub(before))
     }
 
     /// Records a write of `bytes`, and returns their size on the wire.
@@ -150,14 +194,21 @@ impl LineLink {
     }
 
     /// Handles a report, while the line queues for `line`. Returns the newly acknowledged bytes.
-    pub(crate) fn on_report(&mut self, now: Time, report: Report, line: Duration) -> u64 {
+    /// `is_ordered`: frames of a complete flow wait for the link.
+    pub(crate) fn on_report(
+        &mut self,
+        now: Time,
+        report: Report,
+        line: Duration,
+        is_ordered: bool,
+    ) -> u64 {
         let round_trip_us = report.there_us.wrapping_add(report.back_us);
         if self.is_mute() {
             // These bytes have already counted as traffic without reports.
             self.queried = self.written;
             self.acked = self.written;
         }
-        if !std::mem::replace(&mut self.answers, true) {
+        if !std::mem::replace(&mut self.first_contact.is_answered, true) {
             // The first report has passed the line's queue, which is no part of the path. A queue
             // that began or ended meanwhile may have missed it.
             let line_us = u32::try_from(line.min(self.first_contact.line_at_query).as_micros())
@@ -178,9 +229,18 @@ impl LineLink {
         self.acked += acked;
         let observed = self.observed.queueing(now, report.there_us, BASE_MEMORY);
         self.backlog = queueing.min(observed).saturating_sub(line);
-        if self.backlog > BACKLOG.1 {
+
+        // Ordered frames also wait at the receiver, until all earlier packets are repaired.
+        let is_lossy = self.path.as_ref().is_some_and(|path| path.counts.is_lossy);
+        let repairs = if is_ordered && is_lossy {
+            REPAIRS * self.round_trip()
+        } else {
+            Duration::ZERO
+        };
+
+        if self.backlog > BACKLOG.1 + repairs {
             self.window = self.window.saturating_sub(acked / 2).max(WINDOW_MIN);
-        } else if self.backlog < BACKLOG.0 && in_flight >= self.window / 2 {
+        } else if self.backlog < BACKLOG.0 + repairs && in_flight >= self.window / 2 {
             self.window = (self.window + acked).min(WINDOW_MAX);
         }
         self.wants_query |= self.room() == 0 && self.acked == self.queried;
@@ -211,14 +271,14 @@ impl LineLink {
     }
 
     pub(crate) const fn answers(&self) -> bool {
-        self.answers
+        self.first_contact.is_answered
     }
 
     pub(crate) fn is_mute(&self) -> bool {
         let unanswered = self
             .first_contact
             .first_queried_at
-            .filter(|_| !self.answers);
+            .filter(|_| !self.answers());
         unanswered.is_some_and(|first| self.queried_at - first >= MUTE_AFTER)
     }
 

@@ -4,10 +4,7 @@ use std::time::Duration;
 
 use opus_core::Time;
 
-use super::{
-    queueing::{JumpDetector, QueueingEstimator},
-    stalls::StallDetector,
-};
+use super::queueing::{JumpDetector, QueueingEstimator};
 use crate::header::low;
 
 /// Window for the minimum transit time. It is short because clocks drift by 3 ms per minute.
@@ -27,7 +24,6 @@ pub(crate) struct HopReceiver {
     fastest_us: Option<u32>,
     /// The number of the latest query that has no report yet.
     queried: Option<u64>,
-    pub(crate) stalls: StallDetector,
     pub(crate) jumps: JumpDetector,
 }
 

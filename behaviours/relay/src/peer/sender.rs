@@ -1,8 +1,5 @@
 //! Numbers the frames written to a neighbour, so that it can request lost ones.
 
-use opus_core::{Bucket, Time};
-
-use super::stalls::COPY_RATE_MAX;
 use crate::header::{PARALLEL, low};
 
 /// Number of recent frames that a neighbour can request by hop sequence number. This covers a 40 ms
@@ -19,10 +16,6 @@ pub(crate) struct HopSender {
     written: Vec<(u64, u64)>,
     /// Hop flags for the frames being written: [`PARALLEL`] or 0.
     hop_flags: u8,
-    /// The parallel stream that was written last.
-    turn: usize,
-    /// Budget for copies on a second connection, bytes.
-    copies: Option<Bucket>,
 }
 
 impl HopSender {
@@ -33,23 +26,6 @@ impl HopSender {
 
     pub(crate) const fn hop_flags(&self) -> u8 {
         self.hop_flags
-    }
-
-    /// The parallel stream to write first in the next round.
-    pub(crate) const fn next_turn(&self) -> usize {
-        self.turn + 1
-    }
-
-    /// Records the parallel stream that was written last.
-    pub(crate) const fn end_turn(&mut self, stream: usize) {
-        self.turn = stream;
-    }
-
-    /// Counts a copy of `bytes`. Returns whether it is within the budget.
-    pub(crate) fn take_copy(&mut self, now: Time, bytes: usize) -> bool {
-        let budget = || Bucket::new(COPY_RATE_MAX, COPY_RATE_MAX / 4);
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        self.copies.get_or_insert_with(budget).take_many(now, bytes)
     }
 
     /// Assigns the next hop sequence number. The result is meaningless on a parallel stream.

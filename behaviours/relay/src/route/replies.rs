@@ -14,6 +14,10 @@ const CONTROL_QUEUE_MAX: usize = 4_096;
 impl PlanRouter {
     /// Acknowledges a copy, immediately or after a delay, if its sender awaits that.
     pub(crate) fn acknowledge(&mut self, ctx: &mut Ctx<'_>, copy: &FrameCopy<'_>) {
+        if self.is_starved && copy.from.is_some_and(|from| self.is_inbound(from)) {
+            self.is_starved = false;
+        }
+
         let is_awaited = |&from: &PeerIndex| self.is_awaited_by(from) && !self.is_left_out(copy);
         let Some(from) = copy.from.filter(is_awaited) else {
             return;

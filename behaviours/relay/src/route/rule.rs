@@ -74,17 +74,21 @@ pub(super) enum AckMode {
     Delayed,
     /// As `Delayed`, with an allowance for late timers.
     Relaxed,
+    /// As `Relaxed`, with time for the transport to repair a lost packet.
+    Patient,
 }
 
 impl AckMode {
-    pub(super) const ALL: [Self; 3] = [Self::Immediate, Self::Delayed, Self::Relaxed];
+    pub(super) const ALL: [Self; 4] =
+        [Self::Immediate, Self::Delayed, Self::Relaxed, Self::Patient];
 
-    /// Time added to the link's timeout.
-    fn extra_time(self) -> Duration {
+    /// The wait for a reply on a link with this `timeout`.
+    fn wait(self, timeout: Duration) -> Duration {
         match self {
-            Self::Immediate => Duration::ZERO,
-            Self::Delayed => ACK_DELAY,
-            Self::Relaxed => ACK_DELAY + LATENESS,
+            Self::Immediate => timeout,
+            Self::Delayed => timeout + ACK_DELAY,
+            Self::Relaxed => timeout + ACK_DELAY + LATENESS,
+            Self::Patient => timeout * 9 / 4 + ACK_DELAY + LATENESS,
         }
     }
 }
@@ -222,12 +226,21 @@ impl PlanPart {
         at + state.delay + state.remaining <= expires
     }
 
+    /// Whether a frame can wait for one repair by the transport, and still be sent again.
+    pub(super) fn has_patience(&self, link: usize, at: Time, expires: Time) -> bool {
+        self.fits(
+            link,
+            at + AckMode::Patient.wait(self.outbound[link].timeout),
+            expires,
+        )
+    }
+
     /// Chooses the longest acknowledgement delay that costs no retransmission option. Every link
     /// that is in time after one plain timeout must still be in time after two extended ones.
     pub(super) fn ack_mode(&self, link: usize, at: Time, expires: Time) -> AckMode {
         let timeout = self.outbound[link].timeout;
         let can_be = |ack_mode: &AckMode| {
-            let late = at + (timeout + ack_mode.extra_time()) * 2;
+            let late = at + ack_mode.wait(timeout) * 2;
             let mut options = self.standby.iter().copied().chain([link]);
             options.all(|option| {
                 !self.fits(option, at + timeout, expires) || self.fits(option, late, expires)
@@ -312,14 +325,16 @@ impl PlanPart {
     }
 
     /// The first standby link that is untried, in time, and leads to a node without the frame.
+    /// Suspect links come last.
     fn usable(&self, marks: &FrameMarks, at: Time, expires: Time) -> Option<usize> {
         let closed = marks.tried | marks.holds | self.down;
-        let mut open = self
+        let open = self
             .standby
             .iter()
             .copied()
             .filter(|&link| closed & bit(link) == 0);
-        open.find(|&link| self.fits(link, at, expires))
+        open.filter(|&link| self.fits(link, at, expires))
+            .min_by_key(|&link| self.is_suspect(link))
     }
 }
 
@@ -332,7 +347,7 @@ impl PlanLink {
         at: Time,
         ack_mode: AckMode,
     ) -> Option<Time> {
-        let due = at + self.timeout + ack_mode.extra_time();
+        let due = at + ack_mode.wait(self.timeout);
         let awaited = &mut self.awaited[ack_mode as usize];
         let has_space = awaited.len() < AWAITED_MAX;
         has_space.then(|| {
@@ -381,7 +396,7 @@ impl PlanLink {
     /// Records an overdue reply. It is a strike only if no reply has arrived since the send,
     /// because a working link can lose some frames of a burst.
     pub(super) fn on_missing(&mut self, sent: Awaited, ack_mode: AckMode) {
-        if self.replied_at + self.timeout + ack_mode.extra_time() <= sent.due {
+        if self.replied_at + ack_mode.wait(self.timeout) <= sent.due {
             self.on_cannot(sent.seq);
         }
     }

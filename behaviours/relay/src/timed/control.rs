@@ -35,9 +35,15 @@ const GAP_WAIT_MAX: Duration = Duration::from_millis(60);
 
 impl Timed {
     /// Emits the counts once per second. Returns whether some are still unreported.
-    pub(super) fn report_counts(&mut self, ctx: &mut Ctx<'_>) -> bool {
-        let (offered, on_time) = (self.stats.offered, self.stats.on_time);
-        if offered == self.reported.offered {
+    pub(super) fn report_counts(&mut self, ctx: &mut Ctx<'_>, has_sinks: bool) -> bool {
+        // If no frame arrives at all, only the tops show the loss.
+        let tail = if has_sinks {
+            self.reorder.missing_tail(self.top).min(self.window.bits())
+        } else {
+            0
+        };
+        let (offered, on_time) = (self.stats.offered + tail, self.stats.on_time);
+        if offered <= self.reported.offered {
             return false;
         }
         if ctx.now - self.reported.at < TOP_PERIOD {
@@ -46,7 +52,7 @@ impl Timed {
         ctx.out.emit(Event::FlowCounts {
             flow: self.name.id,
             offered: offered - self.reported.offered,
-            on_time: on_time - self.reported.on_time,
+            on_time: (on_time - self.reported.on_time).min(offered - self.reported.offered),
         });
         let at = ctx.now;
         self.reported = ReportedCounts {
@@ -74,7 +80,11 @@ impl Timed {
             return;
         }
         let (route, now) = (self.route.iter(), ctx.now);
-        for epoch in route.flat_map(|route| route.serving(now)) {
+        let is_starved = self.route.as_ref().is_some_and(|route| route.is_starved());
+        for epoch in route
+            .flat_map(|route| route.serving(now))
+            .chain(is_starved.then_some(0))
+        {
             let position = Some(epoch.into());
             let served = Digest {
                 position,
@@ -130,6 +140,7 @@ impl Timed {
                 }
             }
             (Some(eager), Some(PRUNE), _) => eager.on_request(now, from, MeshRequest::Prune),
+            (None, _, Some(0)) => self.served.forget(from),
             (None, _, Some(epoch)) if epoch <= u16::MAX.into() => {
                 let epoch = u16::try_from(epoch).unwrap_or(0);
                 self.served.note(now, from, epoch);
@@ -282,6 +293,19 @@ impl Timed {
             return FrameResult::Dropped;
         }
         self.top = end;
+        if !sinks.is_empty() && self.reorder.missing_tail(end) > 0 {
+            ctx.arm_tick();
+        }
+        if end > self.window.top().saturating_add(1)
+            && let Some(parent) = ctx.parent
+            && self
+                .route
+                .as_mut()
+                .is_some_and(|route| route.starve(ctx.now))
+        {
+            ctx.queue_control(parent, PendingControl::Digest(self.name.at));
+        }
+
         // Tops also arrive from pruned neighbours, so they reveal missing frames.
         if end > self.window.top() {
             self.graft(ctx, end);

@@ -2,7 +2,7 @@
 //!
 //! A child reports the epoch of each plan that serves it. The parent then skips that child for
 //! frames of this plan only. The tree thus serves every node that a plan omits or has not reached
-//! yet.
+//! yet. A report of epoch 0 withdraws all others, because the plans deliver nothing.
 
 use std::time::Duration;
 

@@ -1,10 +1,12 @@
-//! Timed frames on parallel streams: round-robin scheduling and delayed streams.
+//! Timed frames on parallel streams: batches, their lifetimes, and delayed streams.
 
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use opus_model::{Link, Network, flow::Plan};
-use opus_relay::{Config, FrameKind, FrameResult, Header, Purpose};
+use opus_relay::{
+    Command, Config, FrameKind, FrameResult, Header, ParallelBatch, PathCounts, Purpose,
+};
 
 use crate::net::{
     Net, OVERLAY, frames, id,
@@ -28,12 +30,19 @@ fn send(net: &mut Net, frames: usize) {
     assert_eq!(sent.unwrap().n, frames);
 }
 
-/// Drains node 0's frames for node 1, per parallel stream.
-fn drain_parallel(net: &mut Net, streams: usize) -> Vec<Vec<Bytes>> {
-    let mut outs = vec![BytesMut::new(); streams];
-    let forward = &mut net.nodes[0].forward;
-    assert!(!forward.poll_parallel(net.now, id(1), &mut outs, 1 << 20));
-    outs.iter_mut().map(frames).collect()
+/// Drains node 0's frames for node 1, in fills of `budget` bytes.
+fn drain_parallel(net: &mut Net, budget: usize) -> Vec<ParallelBatch> {
+    let mut batches = Vec::new();
+    while net.nodes[0]
+        .forward
+        .poll_parallel(net.now, id(1), &mut batches, budget)
+    {}
+
+    batches
+}
+
+fn frames_of(batch: &ParallelBatch) -> Vec<Bytes> {
+    frames(&mut BytesMut::from(&batch.bytes[..]))
 }
 
 /// Delivers frames to node 1 and returns the kinds of its replies.
@@ -53,32 +62,62 @@ fn answers(net: &mut Net, frames: impl IntoIterator<Item = Bytes>) -> Vec<FrameK
 }
 
 #[test]
-fn streams_rotate_after_each_packet() {
-    let mut net = pair();
-    send(&mut net, 40);
-    let streams = drain_parallel(&mut net, 8);
-    assert_eq!(streams.iter().map(Vec::len).collect::<Vec<_>>(), [5; 8]);
-    let seq = |frame: &Bytes| Header::read(frame).unwrap().seq;
-    let first = streams.iter().map(|frames| seq(&frames[0])).min().unwrap();
-    for frames in &streams {
-        let turn = (seq(&frames[0]) - first) % 8;
-        assert!(frames.iter().all(|frame| (seq(frame) - first) % 8 == turn));
+fn frames_share_a_batch_only_with_time_for_a_repair() {
+    for (one_way_ms, count, is_repairable) in [(10, 1, true), (200, 40, false)] {
+        let mut net = pair();
+        net.command(
+            0,
+            Command::Delay {
+                peer: id(1),
+                one_way: Duration::from_millis(one_way_ms),
+            },
+        );
+        send(&mut net, 40);
+
+        let batches = drain_parallel(&mut net, 1 << 20);
+        assert_eq!(batches.len(), count);
+        for batch in batches {
+            assert_eq!(batch.is_repairable, is_repairable);
+            assert!((500..1_000).contains(&batch.lifetime.as_millis()));
+        }
     }
-    // Single frames rotate between the streams too.
-    for _ in 0..16 {
+}
+
+#[test]
+fn plan_leaves_the_first_repair_to_quic() {
+    let first_repetition_ms = |is_quic: bool| {
+        let mut net = pair();
+        net.nodes[0].forward.link_up_remote(net.now, id(1));
+        if is_quic {
+            net.nodes[0]
+                .forward
+                .set_path(net.now, id(1), PathCounts::default());
+        }
         send(&mut net, 1);
-        let at = |streams: Vec<Vec<Bytes>>| streams.iter().position(|frames| !frames.is_empty());
-        let one = at(drain_parallel(&mut net, 8)).unwrap();
-        send(&mut net, 1);
-        assert_eq!(at(drain_parallel(&mut net, 8)), Some((one + 1) % 8));
-    }
+        drain_parallel(&mut net, 1 << 20);
+
+        let forward = &mut net.nodes[0].forward;
+        (1..500)
+            .find(|&ms| {
+                forward.handle_timeout(net.now + Duration::from_millis(ms));
+                forward.queued(id(1)).0 > 0
+            })
+            .unwrap()
+    };
+
+    // A round trip takes 20 ms.
+    assert!(first_repetition_ms(false) < 40);
+    assert!((45..80).contains(&first_repetition_ms(true)));
 }
 
 #[test]
 fn only_gaps_on_the_first_substream_trigger_nacks() {
     let mut net = pair();
     send(&mut net, 40);
-    let mut streams = drain_parallel(&mut net, 8);
+    let mut streams: Vec<_> = drain_parallel(&mut net, 5_000)
+        .iter()
+        .map(frames_of)
+        .collect();
     let late = streams.remove(3);
     let replies = answers(&mut net, streams.concat());
     assert!(
@@ -104,7 +143,7 @@ fn falls_back_to_the_first_substream_and_wakes_again() {
     let forward = &mut net.nodes[0].forward;
     while forward.poll_wake().is_some() {}
     assert!(
-        forward.poll_parallel(net.now, id(1), &mut [], 1 << 20),
+        forward.poll_parallel(net.now, id(1), &mut Vec::new(), 0),
         "frames are pending"
     );
     send(&mut net, 1);
@@ -123,12 +162,12 @@ fn reports_the_purpose_and_the_payload_of_written_frames() {
     send(&mut net, 20);
     let (now, forward) = (net.now, &mut net.nodes[0].forward);
     assert_eq!(forward.waiting(id(1)), Some(Purpose::Own));
-    let mut outs = vec![BytesMut::new(); 8];
+    let mut outs = Vec::new();
     forward.poll_parallel(now, id(1), &mut outs, 1 << 20);
     assert_eq!(forward.waiting(id(1)), None);
     let mut payload = 0;
     for out in &outs {
-        forward.payloads(out, |overlay, purpose, bytes| {
+        forward.payloads(&out.bytes, |overlay, purpose, bytes| {
             assert_eq!((overlay, purpose), (OVERLAY, Purpose::Own));
             payload += bytes;
         });
@@ -136,7 +175,7 @@ fn reports_the_purpose_and_the_payload_of_written_frames() {
     assert_eq!(payload, 20_000);
 
     let (now, forward) = (now + Duration::from_millis(10), &mut net.nodes[1].forward);
-    for frame in outs.iter_mut().flat_map(frames) {
+    for frame in outs.iter().flat_map(frames_of) {
         forward.on_frame(now, id(0), frame);
     }
     forward.handle_timeout(now + Duration::from_millis(20));

@@ -164,3 +164,19 @@ fn plan_changes_lose_no_frames() {
         assert_eq!(net.numbers(sink), (0..1_200).collect::<Vec<_>>(), "{sink}");
     }
 }
+
+#[test]
+fn tree_takes_over_from_a_plan_that_delivers_nothing() {
+    let mut net = net();
+    install_over(&mut net, 1, &[0, 2, 6]);
+    net.stream(0, 0, 100, PERIOD);
+
+    net.kill(2);
+    net.stream(0, 100, 4_000, PERIOD);
+    net.run_for(Duration::from_secs(1));
+
+    assert!(
+        net.numbers(3)
+            .ends_with(&(3_000..4_100).collect::<Vec<_>>())
+    );
+}

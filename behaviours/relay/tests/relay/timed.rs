@@ -296,23 +296,3 @@ fn early_frames_from_a_non_parent_are_never_delivered() {
     net.run_for(Duration::from_secs(1));
     assert_eq!(net.numbers(1), [0; 0]);
 }
-
-#[test]
-fn copies_are_limited_in_rate_and_delivered_once() {
-    let mut net = net(LOSSLESS);
-    net.stream(0, 0, 10, PERIOD);
-    net.run_for(Duration::from_secs(1));
-    let (now, source) = (net.now, &mut net.nodes[0].forward);
-    let frames = vec![Bytes::from(vec![7; 936]); 100];
-    source.send(now, OVERLAY, 0, &frames, false, false).unwrap();
-    let (mut written, mut copies) = (BytesMut::new(), BytesMut::new());
-    while source.poll_send(now, id(1), &mut written, usize::MAX) {}
-    source.copy_timed(now, id(1), &written, &mut copies);
-    assert_eq!((written.len(), copies.len()), (100_000, 32_000));
-
-    let (written, copies) = (written.freeze(), copies.freeze());
-    let mut receive =
-        |all: &Bytes| (net.nodes[1].forward).on_frame(now, id(0), all.slice(4..1_000));
-    assert_eq!(receive(&copies), FrameResult::Accepted);
-    assert_eq!(receive(&written), FrameResult::Duplicate);
-}

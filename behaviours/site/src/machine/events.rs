@@ -29,7 +29,7 @@ impl Site {
             } => {
                 let (peer, coordinate) = (*peer, *coordinate);
                 let was_suspect = self.measurements.on_result(*id, peer);
-                if was_suspect && path.is_none() {
+                if was_suspect && path.is_none() && !self.assignments.is_detoured(now, peer) {
                     self.on_peer_dead(now, peer);
                 }
                 if let Some(path) = path
@@ -57,6 +57,9 @@ impl Site {
             }
             // The relay detects outages itself, from missing acknowledgements.
             opus_probe::Event::Liveness { .. } => {}
+            &opus_probe::Event::Unanswered { peer, seconds } => {
+                self.plans().on_unanswered(now, peer, seconds)
+            }
             opus_probe::Event::LinkStates(states) => self.plans().on_own_links(now, states),
         }
     }
@@ -217,6 +220,9 @@ impl Site {
         self.divide_uplink();
         let (membership, ctx) = self.membership(overlay);
         membership.review_helper_search(ctx, now);
+        if lost_root.is_some() {
+            membership.hasten_helper_search(ctx, now);
+        }
         membership.answer_help_requests(ctx, now);
     }
 

@@ -285,6 +285,21 @@ impl Site {
         counts.filter(|(_, failing, _)| *failing > 0).collect()
     }
 
+    /// Returns whether the monitored link to `peer` has stopped answering.
+    pub fn is_unanswered(&self, now: Time, peer: NodeId) -> bool {
+        self.assignments.is_unanswered(now, peer)
+    }
+
+    /// Returns the deadline of a timed overlay.
+    pub fn deadline(&self, overlay: OverlayId) -> Option<std::time::Duration> {
+        self.ctx.directory.deadline(overlay)
+    }
+
+    /// Returns the peers whose links this node monitors for plans.
+    pub fn monitored(&self) -> Vec<NodeId> {
+        self.assignments.monitored().collect()
+    }
+
     /// Returns the plan of an overlay rooted here, if it has one.
     pub fn plan(&self, overlay: OverlayId) -> Option<PlanView> {
         self.memberships.get(overlay)?.root.planner.as_ref()?.view()

@@ -26,6 +26,9 @@ const REQUEST_DELAY: Duration = Duration::from_secs(5);
 /// The same for the first request of a member behind a router, whose first punches are over by
 /// then.
 const REQUEST_DELAY_AT_HOME: Duration = Duration::from_secs(3);
+/// The same for a former child of the root, which has tried its siblings by then.
+const REQUEST_DELAY_BELOW_ROOT: Duration = Duration::from_secs(1);
+
 /// Maximum delay between two requests of a member.
 const REQUEST_DELAY_MAX: Duration = Duration::from_secs(60);
 
@@ -51,6 +54,15 @@ impl Membership {
                 REQUEST_DELAY
             };
             ctx.timers.set(timer, now + delay);
+        }
+    }
+
+    /// Shortens the wait of a timed overlay after the edge to the root has ended. If only that path is
+    /// dead, a single receiver has no other parent to find.
+    pub(crate) fn hasten_helper_search(&self, ctx: &mut Ctx, now: Time) {
+        if self.lacks_parent() && ctx.directory.is_timed(self.overlay) {
+            ctx.timers
+                .set_earliest(Timer::Help(self.overlay), now + REQUEST_DELAY_BELOW_ROOT);
         }
     }
 

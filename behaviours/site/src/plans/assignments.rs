@@ -6,6 +6,7 @@ use std::{
 };
 
 use opus_core::{Bucket, Contact, NodeId, OverlayId, Time};
+use opus_probe::{TransportSample, state::LinkStates};
 
 use crate::{
     ctx::{Ctx, Interest},
@@ -24,6 +25,9 @@ const NOTICE: Duration = Duration::from_secs(1);
 const NEW_PEERS_BURST: u32 = 256;
 /// Sustained rate of such peers. Overflow: the peer is skipped until the root names it again.
 const NEW_PEERS_PER_S: u32 = 8;
+/// The probe repeats its report of a silent link within this time.
+const UNANSWERED_FOR: Duration = Duration::from_secs(2);
+
 /// Length of a time slot in the probe's link history.
 const SLOT: Duration = Duration::from_millis(100);
 
@@ -31,12 +35,21 @@ const SLOT: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(crate) struct Assignments {
     by_overlay: BTreeMap<OverlayId, Assignment>,
-    /// Number of assignments that monitor the link to each peer.
-    monitored: BTreeMap<NodeId, u32>,
+    monitored: BTreeMap<NodeId, MonitoredPeer>,
     /// Rate limit on newly monitored peers.
     new_peers: Bucket,
     /// The latest time slot that the probe reported, and when.
     slot: Option<(u64, Time)>,
+}
+
+#[derive(Debug)]
+struct MonitoredPeer {
+    contact: Contact,
+    /// Number of assignments that monitor the link.
+    assignments: u32,
+    is_repaired: bool,
+    has_circuit: bool,
+    unanswered_at: Option<Time>,
 }
 
 /// This node's role in the plan of one overlay.
@@ -116,9 +129,18 @@ impl Assignments {
             assignment.peers.insert(peer.id);
             if !is_known {
                 ctx.want(peer, overlay, Interest::Link);
-                let count = self.monitored.entry(peer.id).or_default();
-                *count += 1;
-                if *count == 1 {
+                let link = self
+                    .monitored
+                    .entry(peer.id)
+                    .or_insert_with(|| MonitoredPeer {
+                        contact: peer.clone(),
+                        assignments: 0,
+                        is_repaired: false,
+                        has_circuit: false,
+                        unanswered_at: None,
+                    });
+                link.assignments += 1;
+                if link.assignments == 1 {
                     ctx.probe(opus_probe::Command::Monitor(peer.id));
                 }
             }
@@ -131,13 +153,82 @@ impl Assignments {
 
     fn release(&mut self, ctx: &mut Ctx, overlay: OverlayId, peer: NodeId) {
         ctx.unwant(peer, overlay, Interest::Link);
-        if let Some(count) = self.monitored.get_mut(&peer) {
-            *count -= 1;
-            if *count == 0 {
+        if let Some(link) = self.monitored.get_mut(&peer) {
+            link.assignments -= 1;
+            if link.assignments == 0 {
                 self.monitored.remove(&peer);
                 ctx.probe(opus_probe::Command::Unmonitor(peer));
             }
         }
+    }
+
+    pub(crate) fn on_path(
+        &mut self,
+        ctx: &mut Ctx,
+        peer: NodeId,
+        sample: Option<TransportSample>,
+        has_circuit: bool,
+    ) {
+        if let Some(link) = self.monitored.get_mut(&peer) {
+            link.is_repaired = sample.is_some();
+            link.has_circuit = has_circuit;
+            ctx.probe(opus_probe::Command::Transport { peer, sample });
+        }
+    }
+
+    pub(super) fn on_unanswered(&mut self, now: Time, peer: NodeId) {
+        if let Some(link) = self.monitored.get_mut(&peer) {
+            link.unanswered_at = Some(now);
+        }
+    }
+
+    /// Dials a monitored peer whose connection has ended.
+    pub(super) fn redial(&self, ctx: &mut Ctx, peer: NodeId) {
+        let mut assignments = self.by_overlay.iter();
+        if let Some((&overlay, _)) =
+            assignments.find(|(_, assignment)| assignment.peers.contains(&peer))
+            && let Some(link) = self.monitored.get(&peer)
+        {
+            ctx.want(&link.contact, overlay, Interest::Link);
+        }
+    }
+
+    /// Whether only the direct path to `peer` is dead, as a circuit shows.
+    pub(crate) fn is_detoured(&self, now: Time, peer: NodeId) -> bool {
+        self.is_unanswered(now, peer)
+            && self
+                .monitored
+                .get(&peer)
+                .is_some_and(|link| link.has_circuit)
+    }
+
+    pub(crate) fn is_unanswered(&self, now: Time, peer: NodeId) -> bool {
+        let reported_at = self
+            .monitored
+            .get(&peer)
+            .and_then(|link| link.unanswered_at);
+
+        reported_at.is_some_and(|at| now.since(at) < UNANSWERED_FOR)
+    }
+
+    pub(crate) fn monitored(&self) -> impl Iterator<Item = NodeId> {
+        self.monitored.keys().copied()
+    }
+
+    /// The field `repaired` of the message that carries `states`.
+    pub(super) fn repaired(&self, states: &LinkStates) -> u64 {
+        let is_repaired = |peer| {
+            self.monitored
+                .get(&peer)
+                .is_some_and(|link| link.is_repaired)
+        };
+
+        states
+            .links
+            .0
+            .iter()
+            .rev()
+            .fold(0, |bits, link| bits << 1 | u64::from(is_repaired(link.to)))
     }
 
     pub(super) fn set_primary_links(&mut self, overlay: OverlayId, links: usize) {

@@ -67,9 +67,10 @@ impl<'a> Plans<'a> {
         if root != self.ctx.me.id && (is_restrained || !self.ctx.carries(overlay)) {
             return 0;
         }
+        let rate = rate.unwrap_or(0).max(self.upload.rate(overlay));
         let Some(spare) = self
             .upload
-            .spare()
+            .spare(self.ctx, rate)
             .filter(|_| self.is_metered(overlay, root))
         else {
             return usize::MAX;
@@ -82,9 +83,28 @@ impl<'a> Plans<'a> {
             it.rate.unwrap_or(0).max(self.upload.rate(other)) * it.primary_links as u64
         });
         let spare = spare.saturating_sub(taken.sum());
-        let links = spare.checked_div(rate.unwrap_or(0).max(self.upload.rate(overlay)));
+        // The plan for a single receiver replaces the tree's copy. An owner's limit has no room for
+        // the moments in which both flow.
+        let replaced =
+            u64::from(self.has_single_receiver(overlay) && self.ctx.up_limit(true).is_none());
+        let links = spare
+            .checked_div(rate)
+            .map(|links| links.saturating_add(replaced));
         links.map_or(usize::MAX, |links| {
             usize::try_from(links).unwrap_or(usize::MAX)
+        })
+    }
+
+    /// Returns whether `overlay` is rooted here, and has one other member.
+    pub(super) fn has_single_receiver(&self, overlay: OverlayId) -> bool {
+        self.memberships.get(overlay).is_some_and(|membership| {
+            let others = membership
+                .root
+                .roster
+                .iter()
+                .filter(|&(id, _)| id != self.ctx.me.id);
+
+            membership.is_rooted() && others.take(2).count() == 1
         })
     }
 

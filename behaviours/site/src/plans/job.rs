@@ -10,6 +10,7 @@ use std::{
 
 use opus_core::{NodeId, OverlayId};
 use opus_model::{
+    Network,
     flow::{Hot, Mode, Plan, Standby},
     multicast::{MulticastPlan, Sinks, plan_many, revise_many},
     plan::Goal,
@@ -20,7 +21,10 @@ use opus_probe::{
 };
 use opus_relay::{FlowId, Install, PlanParams, split_plan};
 
-use super::target::{PlanTarget, TargetSearch};
+use super::{
+    repairs::after_repairs,
+    target::{PlanTarget, TargetSearch},
+};
 
 /// Minimum safety margin on the deadline, for queues and timers at the nodes.
 const MARGIN: Duration = Duration::from_millis(2);
@@ -35,6 +39,12 @@ const MARGIN_DIVISOR: u32 = 20;
 /// to every node.
 const MISS_HYSTERESIS: f64 = 1.5;
 
+/// Up to this many sinks, a fresh plan takes only milliseconds.
+const FRESH_SINKS_MAX: usize = 8;
+
+/// The budget for retransmissions does not cover a primary link that misses more.
+const BROKEN_MISS: f64 = 0.25;
+
 /// The inputs for computing a plan.
 #[derive(Clone, Debug)]
 pub struct Job {
@@ -42,6 +52,10 @@ pub struct Job {
     /// Unique number, which identifies the result.
     pub(crate) number: u64,
     pub(crate) map: LinkMap,
+    /// The links whose transport repairs losses.
+    pub(crate) repaired: BTreeSet<LinkId>,
+    /// The primary links that the source can feed.
+    pub(crate) source_links_max: usize,
     /// Current slot of the links' scenario ring.
     pub(crate) slot: u64,
     pub(crate) source: NodeId,
@@ -105,7 +119,7 @@ pub(crate) struct PlannedPaths {
 impl Job {
     /// Computes the plan. Returns `None` if no link from the source, or none to any sink, is known.
     pub(crate) fn run(&self) -> Option<Planned> {
-        let overlay = self.map.overlay(self.slot);
+        let mut overlay = self.map.overlay(self.slot);
         let index = |node: &NodeId| overlay.nodes.binary_search(node).ok();
         let source = index(&self.source)?;
         let sinks: Vec<usize> = self.sinks.iter().filter_map(index).collect();
@@ -119,17 +133,18 @@ impl Job {
             sinks: &sinks,
             deadline_ms: deadline.as_secs_f64() * 1e3,
         };
+        // The next reports are compared with these values, which include no repairs.
+        let reported = overlay.network.clone();
+        if !self.repaired.is_empty() {
+            let is_repaired = |link: usize| self.repaired.contains(&overlay.links[link]);
+            overlay.network = after_repairs(&overlay.network, &flow, is_repaired);
+        }
+
         let old = self.paths.as_ref().and_then(|paths| paths.on(&overlay));
-        let plan = |target: f64| {
-            let recovery = true;
-            let goal = Goal { target, recovery };
-            match &old {
-                Some(old) => revise_many(&overlay.network, &flow, goal, old),
-                None => plan_many(&overlay.network, &flow, goal, &[]),
-            }
-        };
+        let plan =
+            |target: f64| self.affordable_plan(&overlay.network, &flow, target, old.as_ref());
         let Some(search) = &self.search else {
-            return Some(self.result(&overlay, &flow, &plan(self.target)));
+            return Some(self.result(&overlay, &reported, &flow, &plan(self.target)));
         };
         let (aim, many) = search.choose(self.target, |target| {
             let many = plan(target);
@@ -138,11 +153,41 @@ impl Job {
         });
         Some(Planned {
             aim,
-            ..self.result(&overlay, &flow, &many)
+            ..self.result(&overlay, &reported, &flow, &many)
         })
     }
 
-    fn result(&self, overlay: &Overlay, flow: &Sinks<'_>, many: &MulticastPlan) -> Planned {
+    /// Lowers the target of a single sink until the source can feed the plan.
+    fn affordable_plan(
+        &self,
+        network: &Network,
+        flow: &Sinks<'_>,
+        mut target: f64,
+        old: Option<&Plan>,
+    ) -> MulticastPlan {
+        loop {
+            let many = cheapest_plan(network, flow, target, old);
+            let from_source = many
+                .plan
+                .hot
+                .iter()
+                .filter(|hot| network.links()[hot.link].from == flow.source);
+            if from_source.count() <= self.source_links_max || flow.sinks.len() > 1 || target <= 0.0
+            {
+                return many;
+            }
+
+            target = (1.0 - 10.0 * (1.0 - target)).clamp(0.0, 0.999);
+        }
+    }
+
+    fn result(
+        &self,
+        overlay: &Overlay,
+        reported: &Network,
+        flow: &Sinks<'_>,
+        many: &MulticastPlan,
+    ) -> Planned {
         let terms = PlanParams {
             flow: FlowId {
                 overlay: self.overlay,
@@ -161,7 +206,10 @@ impl Job {
             let miss_max = (1.0 - self.target) * MISS_HYSTERESIS;
             let is_tolerable =
                 self.paths.as_ref().is_some_and(was_served) && 1.0 - sink.predicted <= miss_max;
-            sink.predicted >= self.target || is_tolerable
+            // A source with one copy cannot feed the tree as well.
+            let is_only_copy = self.source_links_max == 1 && flow.sinks.len() == 1;
+
+            sink.predicted >= self.target || is_tolerable || is_only_copy
         });
         let served: BTreeSet<NodeId> = served.map(|sink| overlay.nodes[sink.sink]).collect();
         let mut installs = BTreeMap::new();
@@ -180,18 +228,69 @@ impl Job {
         Planned {
             number: self.number,
             parts: installs,
-            paths: PlannedPaths::of(overlay, &many.plan, served),
+            paths: PlannedPaths::of(overlay, reported, &many.plan, served),
             forecasts: forecast.collect(),
             aim: None,
         }
     }
 }
 
+/// Revises the `old` plan. A revision keeps any path that suffices, so a small plan with a detour is
+/// also computed afresh: it would otherwise never return.
+fn cheapest_plan(
+    network: &Network,
+    flow: &Sinks<'_>,
+    target: f64,
+    old: Option<&Plan>,
+) -> MulticastPlan {
+    let goal = Goal {
+        target,
+        recovery: true,
+    };
+    let Some(old) = old else {
+        return plan_many(network, flow, goal, &[]);
+    };
+
+    let cost = |many: &MulticastPlan| -> f64 {
+        many.plan
+            .hot
+            .iter()
+            .map(|hot| network.links()[hot.link].cost)
+            .sum()
+    };
+    let is_broken = |many: &MulticastPlan| {
+        many.plan
+            .hot
+            .iter()
+            .any(|hot| network.miss(hot.link) > BROKEN_MISS)
+    };
+
+    let revised = revise_many(network, flow, goal, old);
+    let is_direct = cost(&revised) <= flow.sinks.len() as f64 && !is_broken(&revised);
+    if is_direct || flow.sinks.len() > FRESH_SINKS_MAX {
+        return revised;
+    }
+
+    let fresh = plan_many(network, flow, goal, &[]);
+    let is_as_good = fresh
+        .sinks
+        .iter()
+        .zip(&revised.sinks)
+        .all(|(new, old)| new.predicted >= old.predicted.min(target));
+    let is_cheaper = cost(&fresh) < cost(&revised) || is_broken(&revised);
+
+    if is_as_good && is_cheaper && !is_broken(&fresh) {
+        fresh
+    } else {
+        revised
+    }
+}
+
 impl PlannedPaths {
-    fn of(overlay: &Overlay, plan: &Plan, served: BTreeSet<NodeId>) -> Self {
+    fn of(overlay: &Overlay, reported: &Network, plan: &Plan, served: BTreeSet<NodeId>) -> Self {
         let name = |link: usize| overlay.links[link];
         let hot = plan.hot.iter().map(|hot| {
-            let miss = overlay.network.miss(hot.link);
+            let miss = reported.miss(hot.link);
             (name(hot.link), hot.mode, miss)
         });
         let standby = plan.standby.iter().map(|at| {

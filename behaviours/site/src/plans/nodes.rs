@@ -171,7 +171,13 @@ impl RelayNodes {
         }
         let mut due = DueAssignments::default();
         for (&id, linked) in &self.mesh {
-            let peers = self.peers(&rollout.successors(id), linked);
+            let peers = self.peers(&rollout.successors(id), linked, |peer| {
+                if self.is_sink(id) {
+                    peer == me
+                } else {
+                    self.is_sink(peer)
+                }
+            });
             let Some(node) = self.nodes.get_mut(&id) else {
                 continue;
             };
@@ -200,12 +206,18 @@ impl RelayNodes {
     }
 
     /// Returns the peers that a node should monitor. Links in use come first, so that they stay
-    /// monitored until the next plan is in force.
-    fn peers(&self, in_use: &BTreeSet<NodeId>, linked: &BTreeSet<NodeId>) -> Vec<Contact> {
-        let peers = in_use
-            .iter()
-            .chain(linked.difference(in_use))
-            .take(PEERS_MAX);
+    /// monitored until the next plan is in force. The `essential` ones follow, because a node with a
+    /// slow line monitors only a few.
+    fn peers(
+        &self,
+        in_use: &BTreeSet<NodeId>,
+        linked: &BTreeSet<NodeId>,
+        essential: impl Fn(NodeId) -> bool,
+    ) -> Vec<Contact> {
+        let mut others: Vec<&NodeId> = linked.difference(in_use).collect();
+        others.sort_by_key(|&&peer| !essential(peer));
+
+        let peers = in_use.iter().chain(others).take(PEERS_MAX);
         peers
             .filter_map(|peer| Some(self.nodes.get(peer)?.contact.clone()))
             .collect()
@@ -221,6 +233,16 @@ impl RelayNodes {
         let linked = mesh::links(&positions, source).into_iter().zip(&ids);
         let to_ids = |peers: Vec<usize>| peers.iter().map(|&peer| ids[peer]).collect();
         linked.map(|(peers, &id)| (id, to_ids(peers))).collect()
+    }
+
+    pub(super) fn extend_timeout(&mut self, now: Time, peer: NodeId) {
+        if let Some(since) = self
+            .nodes
+            .get_mut(&peer)
+            .and_then(|node| node.awaited_since.as_mut())
+        {
+            *since = now;
+        }
     }
 
     /// Records a node's reply. Returns whether its part must be sent again.

@@ -61,6 +61,8 @@ pub(crate) struct Planner {
     nodes: RelayNodes,
     rollout: Rollout,
     links: LinkMap,
+    /// The links among them whose transport repairs losses.
+    repaired: BTreeSet<LinkId>,
     /// When each recent flow last sent a frame. At most 16.
     flows: BTreeMap<u8, Time>,
     /// Delivery reports of the sinks. Bounded by the roster.
@@ -93,6 +95,7 @@ impl Planner {
             nodes: RelayNodes::default(),
             rollout: Rollout::default(),
             links: LinkMap::new(SLOTS, LINKS_MAX),
+            repaired: BTreeSet::new(),
             flows: BTreeMap::new(),
             reports: BTreeMap::new(),
             worthwhile: BTreeSet::new(),
@@ -236,6 +239,12 @@ impl Planner {
         }
     }
 
+    /// Gives `peer` more time for its replies.
+    pub(super) fn extend_timeouts(&mut self, now: Time, peer: NodeId) {
+        self.nodes.extend_timeout(now, peer);
+        self.rollout.extend_timeout(now, peer);
+    }
+
     pub(super) fn due_assignments(&mut self, now: Time, me: NodeId) -> DueAssignments {
         self.nodes.due_assignments(now, me, &self.rollout)
     }
@@ -281,11 +290,29 @@ impl Planner {
     }
 
     /// Records a relay node's links, and replans soon if a primary link has degraded.
-    pub(super) fn on_links(&mut self, now: Time, slot: u64, from: NodeId, states: &LinkStates) {
+    pub(super) fn on_links(
+        &mut self,
+        now: Time,
+        slot: u64,
+        from: NodeId,
+        states: &LinkStates,
+        repaired: u64,
+    ) {
         if !self.nodes.contains(from) {
             return;
         }
         self.links.take(now, slot, from, states);
+        self.repaired
+            .retain(|link| link.from != from && self.nodes.contains(link.from));
+        let marked = states
+            .links
+            .0
+            .iter()
+            .enumerate()
+            .filter(|(index, _)| repaired >> index & 1 == 1);
+        self.repaired
+            .extend(marked.map(|(_, link)| LinkId { from, to: link.to }));
+
         let Some(current) = self.rollout.current() else {
             return;
         };
@@ -294,6 +321,7 @@ impl Planner {
             let (loss, outage) = (link.planned.loss.get(), link.planned.outage.get());
             let miss = 1.0 - (1.0 - loss) * (1.0 - outage);
             assumed.is_some_and(|it| miss > it + DEGRADED_BY && miss > it * DEGRADED_FACTOR)
+                || current.has_slowed(from, link)
         });
         if has_degraded {
             self.replan_soon();
@@ -376,6 +404,8 @@ impl Planner {
             overlay,
             number,
             map: self.links.clone(),
+            repaired: self.repaired.clone(),
+            source_links_max: usize::MAX,
             slot,
             source: ctx.me.id,
             sinks,
@@ -462,7 +492,6 @@ impl Planner {
         })
     }
 
-    #[cfg(test)]
     pub(crate) const fn nodes(&self) -> &RelayNodes {
         &self.nodes
     }

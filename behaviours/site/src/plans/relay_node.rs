@@ -15,7 +15,11 @@ use opus_probe::{
 use opus_relay::{Command, FlowId, Install, InstallError, Policy};
 
 use super::handle::Plans;
-use crate::wire::{Enlistment, Message, NAMED_MAX, PEERS_MAX};
+use crate::{
+    command::Event,
+    help,
+    wire::{Enlistment, Message, NAMED_MAX, PEERS_MAX},
+};
 
 /// Maximum prior loss and outage probability that a root may set. The probe applies the prior to
 /// the links that it reports to all roots.
@@ -82,6 +86,12 @@ impl Plans<'_> {
         } else {
             PEERS_MAX
         };
+        // The job keeps such a source within its budget, and can choose among all its links.
+        let links = if self.has_single_receiver(overlay) {
+            links_max
+        } else {
+            links
+        };
         let peers = &enlistment.peers[..links_max.min(links).min(enlistment.peers.len())];
         self.assignments
             .renew(self.ctx, now, overlay, from, rate, is_external);
@@ -120,6 +130,11 @@ impl Plans<'_> {
             return;
         }
         self.assignments.set_primary_links(overlay, primary_links);
+        if self.is_open_as_member(overlay)
+            && let Some(link) = part.inbound.0.iter().find(|link| link.peer != from)
+        {
+            self.ctx.emit(Event::Help(help::Command::Prefer(link.peer)));
+        }
         self.ctx.relay(Command::Install { signer: from, part });
     }
 
@@ -157,12 +172,19 @@ impl Plans<'_> {
             let (peer, one_way) = (link.to, Duration::from_micros(link.delay.mean_us.into()));
             self.ctx.relay(Command::Delay { peer, one_way });
         }
+        let repaired = self.assignments.repaired(states);
         for root in self.assignments.roots() {
             if root == self.ctx.me.id {
-                self.on_links(now, root, states);
+                self.on_links(now, root, states, repaired);
             } else if self.ctx.is_connected(root) {
                 let states = Box::new(states.clone());
-                self.ctx.send(root, Message::Links { states });
+                self.ctx.send(
+                    root,
+                    Message::Links {
+                        states,
+                        repaired: (repaired != 0).then_some(repaired),
+                    },
+                );
             }
         }
     }

@@ -8,6 +8,7 @@ use std::{
 };
 
 use opus_core::{NodeId, OverlayId, Time};
+use opus_probe::state::LinkState;
 use opus_relay::{Command, FlowId, InboundLink, Install, OutboundLink};
 
 use super::job::{Planned, PlannedPaths};
@@ -21,6 +22,9 @@ pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Relative change of a plan's delays that is tolerated without sending new parts.
 const DELAY_TOLERANCE: f64 = 0.25;
+
+/// A shorter delay never counts as a slow link.
+const SLOW_US_MIN: u32 = 10_000;
 
 /// The plan in force, and its successor during distribution.
 #[derive(Debug, Default)]
@@ -99,6 +103,14 @@ impl Rollout {
         BTreeSet::new()
     }
 
+    pub(super) fn extend_timeout(&mut self, now: Time, peer: NodeId) {
+        if let Some(next) = &mut self.next
+            && next.unacknowledged.iter().all(|&(id, _)| id == peer)
+        {
+            next.first_sent = now;
+        }
+    }
+
     /// Resends the parts of the current plan before their lease ends.
     pub(super) fn renew(&mut self, ctx: &mut Ctx, now: Time) {
         if let Some(current) = &mut self.current
@@ -168,6 +180,20 @@ impl Rollout {
 }
 
 impl SentPlan {
+    /// Whether a link of this plan takes much longer than the plan assumed.
+    pub(super) fn has_slowed(&self, from: NodeId, link: &LinkState) -> bool {
+        let mut assumed = self
+            .parts
+            .get(&from)
+            .into_iter()
+            .flat_map(|part| &part.outbound.0);
+
+        assumed.any(|assumed| {
+            assumed.peer == link.to
+                && link.delay.p95_us > assumed.delay_us.saturating_mul(2).max(SLOW_US_MIN)
+        })
+    }
+
     /// Sends the parts for the pairs of node and flow that `select` accepts.
     fn send(&self, ctx: &mut Ctx, select: impl Fn(NodeId, u8) -> bool) {
         for (&id, part) in &self.parts {

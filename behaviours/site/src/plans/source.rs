@@ -10,7 +10,7 @@ use opus_relay::FlowId;
 use super::{
     delivery::needs_redundancy,
     handle::Plans,
-    job::Planned,
+    job::{Job, Planned},
     planner::{Planner, frame_rate_max},
 };
 use crate::{
@@ -111,6 +111,7 @@ impl Plans<'_> {
         planner.select_nodes(self.ctx, now, overlay, candidates);
         self.enlist(now, overlay);
 
+        let source_links_max = self.link_budget(overlay, self.ctx.me.id, None);
         let (slot, number) = (self.assignments.slot(now), self.ctx.next_id());
         self.if_planning(overlay, |planner, ctx| {
             planner.resend_parts(ctx, now, overlay);
@@ -118,7 +119,10 @@ impl Plans<'_> {
                 planner.next_job(ctx, now, overlay, number, slot, (target, deadline))
             });
             if let Some(job) = job {
-                ctx.emit(Event::Plan(Box::new(job)));
+                ctx.emit(Event::Plan(Box::new(Job {
+                    source_links_max,
+                    ..job
+                })));
             }
         });
     }
@@ -192,13 +196,13 @@ impl Plans<'_> {
     }
 
     /// Handles the link states of a relay node, which may be this node.
-    pub(crate) fn on_links(&mut self, now: Time, from: NodeId, states: &LinkStates) {
+    pub(crate) fn on_links(&mut self, now: Time, from: NodeId, states: &LinkStates, repaired: u64) {
         let Some(slot) = self.assignments.slot(now) else {
             return;
         };
         for membership in self.memberships.iter_mut() {
             if let Some(planner) = &mut membership.root.planner {
-                planner.on_links(now, slot, from, states);
+                planner.on_links(now, slot, from, states, repaired);
             }
         }
     }

@@ -55,7 +55,7 @@ pub(crate) struct Upload {
     surcharged: bool,
     /// When a child last had to move because of [`YIELD_FROM`].
     yielded: Option<Time>,
-    /// Bytes per second that the trees leave for plans; `None`: no limit.
+    /// Bytes per second that the trees leave for plans; `None`: no limit, or no tree.
     spare: Option<u64>,
     line: LineWatch,
     /// Whether a stream that flows would gain from a higher estimate of the line.
@@ -122,14 +122,11 @@ impl Upload {
             let limited = divide::divide(limit, background, &others.collect::<Vec<_>>());
             lent = Some(limited.within(own.as_ref()));
         }
-        let idle = ctx
-            .uplink(false)
-            .map(|it| divide::budget(it.usable(0, false)));
-        self.spare = lent
-            .as_ref()
-            .filter(|_| !loads.is_empty())
-            .map(|it| it.spare)
-            .or(idle);
+        self.spare = if loads.is_empty() {
+            None
+        } else {
+            lent.as_ref().map(|division| division.spare)
+        };
         self.wants_more = false;
         let unlimited = Capacity::unlimited(ctx.config.cap);
         for (index, membership) in memberships
@@ -255,9 +252,12 @@ impl Upload {
         self.gauges.get(&overlay).map_or(0, Gauge::peak)
     }
 
-    /// Returns the bytes per second that the trees leave for plans, or `None` without a limit.
-    pub(crate) const fn spare(&self) -> Option<u64> {
-        self.spare
+    /// Returns the bytes per second that the trees leave for a plan of `rate`, or `None` without a
+    /// limit.
+    pub(crate) fn spare(&self, ctx: &Ctx, rate: u64) -> Option<u64> {
+        let idle = || Some(divide::budget(ctx.uplink(false)?.usable(rate, false)));
+
+        self.spare.or_else(idle)
     }
 
     /// Returns the minimum of one value over the latest samples, or 0 until there are enough.

@@ -89,7 +89,10 @@ pub(super) fn reply(event: &Event) -> Option<opus_dicast::Command> {
         }
         Event::Moved(coordinate) => Some(opus_dicast::Command::Coordinate(coordinate.into())),
         // dicast has its own timeout for measurements and does not monitor links.
-        Event::Refused { .. } | Event::Liveness { .. } | Event::LinkStates(_) => None,
+        Event::Refused { .. }
+        | Event::Liveness { .. }
+        | Event::Unanswered { .. }
+        | Event::LinkStates(_) => None,
     }
 }
 
@@ -97,7 +100,10 @@ pub(super) fn reply(event: &Event) -> Option<opus_dicast::Command> {
 pub(super) fn concerns_site(event: &Event) -> bool {
     match event {
         Event::Measured { id, .. } | Event::Refused { id, .. } => id & DICAST_BIT == 0,
-        Event::Moved(_) | Event::Liveness { .. } | Event::LinkStates(_) => true,
+        Event::Moved(_)
+        | Event::Liveness { .. }
+        | Event::Unanswered { .. }
+        | Event::LinkStates(_) => true,
     }
 }
 

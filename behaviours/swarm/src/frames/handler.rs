@@ -2,13 +2,14 @@
 
 use std::{
     collections::VecDeque,
+    convert::Infallible,
     fmt,
     pin::Pin,
     sync::{
-        Arc, Weak,
+        Arc,
         atomic::{
             AtomicBool, AtomicU32,
-            Ordering::{Acquire, Release},
+            Ordering::{AcqRel, Acquire, Release},
         },
     },
     task::{Context, Poll, ready},
@@ -29,14 +30,13 @@ use opus_core::NodeId;
 
 use super::{
     Plane, Wake,
-    copies::{Copies, CopyQueue},
     counters::Counters,
     lane::{Accept, Lane},
     pacer::Pacer,
     reader::{self, Reader},
     scratch,
-    stripes::Stripes,
     substream::{Stop, read},
+    timed::{STRIPES, TimedReceiver, TimedSender},
 };
 use crate::{counters::add, opens::Opens, retry::Retry};
 
@@ -50,6 +50,8 @@ pub(super) struct Port {
     wake: Wake,
     /// Whether outgoing frames use this connection.
     active: AtomicBool,
+    /// Whether the plane has yet to learn the substream of this active connection.
+    is_new: AtomicBool,
     /// Number of this connection's breaks that were reported to the plane.
     acknowledged: AtomicU32,
 }
@@ -67,6 +69,7 @@ impl Port {
     }
 
     pub(super) fn set_active(&self, active: bool) {
+        self.is_new.store(active, Release);
         self.active.store(active, Release);
         self.wake.nudge();
     }
@@ -90,21 +93,6 @@ pub enum FromHandler {
     },
     /// The peer broke the protocol.
     Violated(&'static str),
-    /// Lost packets stall the peer's frames on this connection.
-    Stalled,
-    /// One end has asked for copies, and the other supports them. There is no spare yet.
-    SpareWanted,
-    /// This connection is a spare, and writes the copies in this queue.
-    Copying(Weak<CopyQueue>),
-}
-
-/// A command from the behaviour to a [`Handler`].
-#[derive(Debug)]
-pub enum ToHandler {
-    /// Ask the peer for copies of its timed frames.
-    RequestCopies,
-    /// Put copies of the timed frames into this queue, while it exists.
-    CopyTo(Weak<CopyQueue>),
 }
 
 #[derive(Debug)]
@@ -127,6 +115,14 @@ struct Inbound {
     frames: Vec<Bytes>,
 }
 
+/// The parts of a channel that need QUIC.
+struct QuicLanes {
+    /// Present while the outbound substream is open, unless the peer is a released node.
+    sender: Option<TimedSender>,
+    receiver: TimedReceiver,
+    stripe_opens: Opens,
+}
+
 /// Reads and writes the frames of one connection. Created only by [`super::Behaviour`].
 pub struct Handler<P> {
     peer: NodeId,
@@ -141,14 +137,11 @@ pub struct Handler<P> {
     more: bool,
     inbound: Inbound,
     /// Present only on QUIC connections.
-    stripes: Option<Box<Stripes>>,
-    /// Present once either end has asked for copies.
-    copies: Option<Box<Copies>>,
+    quic: Option<Box<QuicLanes>>,
     opens: Opens,
     pacer: Pacer,
     breaks: u32,
-    /// Holds at most one break and one violation, because the handler then pauses, and one event
-    /// for each substream of copies that was opened since the last poll.
+    /// Holds at most one break and one violation, because the handler then pauses.
     events: VecDeque<FromHandler>,
 }
 
@@ -168,7 +161,7 @@ impl<P: Plane> Handler<P> {
         port: Arc<Port>,
         plane: Arc<P>,
         counters: Arc<Counters>,
-        striped: bool,
+        is_quic: bool,
         pacer: Pacer,
     ) -> Self {
         Self {
@@ -181,8 +174,13 @@ impl<P: Plane> Handler<P> {
             out: BytesMut::new(),
             more: false,
             inbound: Inbound::default(),
-            stripes: striped.then(|| Box::new(Stripes::new())),
-            copies: None,
+            quic: is_quic.then(|| {
+                Box::new(QuicLanes {
+                    sender: None,
+                    receiver: TimedReceiver::default(),
+                    stripe_opens: Opens::new(STRIPES.into()),
+                })
+            }),
             opens: Opens::new(1),
             pacer,
             breaks: 0,
@@ -200,11 +198,9 @@ impl<P: Plane> Handler<P> {
         self.inbound = Inbound::default();
         self.out = BytesMut::new();
         self.more = false;
-        if let Some(stripes) = &mut self.stripes {
-            stripes.stop();
-        }
-        if let Some(copies) = &mut self.copies {
-            copies.stop();
+        if let Some(quic) = &mut self.quic {
+            quic.sender = None;
+            quic.receiver = TimedReceiver::default();
         }
         if !matches!(self.outbound, Outbound::Gone) {
             self.outbound = match self.retry.failed() {
@@ -221,10 +217,9 @@ impl<P: Plane> Handler<P> {
     }
 
     fn on_inbound(&mut self, (lane, mut stream): (Lane, Stream)) {
-        let opens = match (lane, &mut self.stripes) {
-            (Lane::Stripe, Some(stripes)) => &mut stripes.opens,
-            (Lane::Copies, _) => &mut self.copies().opens,
-            (Lane::First | Lane::Stripe, _) => &mut self.opens,
+        let opens = match &mut self.quic {
+            Some(quic) if lane == Lane::Timed => &mut quic.stripe_opens,
+            Some(_) | None => &mut self.opens,
         };
         if !opens.take() {
             add(&self.counters.violations, 1);
@@ -237,54 +232,45 @@ impl<P: Plane> Handler<P> {
         if matches!(self.outbound, Outbound::Gone) {
             return;
         }
-        if lane == Lane::Copies {
-            let event = if self.port.active.load(Acquire) {
-                FromHandler::SpareWanted
-            } else {
-                let wake = self.port.wake();
-                FromHandler::Copying(self.copies().on_inbound(stream, wake))
-            };
-            return self.events.push_back(event);
-        }
         stream.ignore_for_keep_alive();
-        if lane == Lane::Stripe {
-            if let Some(stripes) = &mut self.stripes {
-                stripes.on_inbound(stream);
-            }
-            return;
+        if lane == Lane::Timed
+            && let Some(quic) = &mut self.quic
+        {
+            return quic.receiver.on_stripe(Box::new(stream));
         }
         // The peer reopened its substream, so frames on the old one may be lost.
         if self.inbound.stream.is_some() {
             self.stop(&Stop::Broken);
         }
+
+        if let Some(quic) = &mut self.quic
+            && let Some(transport) = self.plane.timed_transport(&mut stream)
+        {
+            quic.receiver.arrivals = Some(transport.arrivals());
+        }
         self.inbound.stream = Some(stream);
         self.pacer.on_inbound();
     }
 
-    fn on_outbound(&mut self, lane: Lane, mut stream: Stream) {
-        if lane == Lane::Copies {
-            let is_active = self.port.active.load(Acquire);
-            self.copies().on_outbound((!is_active).then_some(stream));
-            self.events
-                .extend(is_active.then_some(FromHandler::SpareWanted));
+    fn on_outbound(&mut self, mut stream: Stream) {
+        // The channel may have broken while the substream was opening; a retry is scheduled.
+        if !matches!(self.outbound, Outbound::Opening) {
             return;
         }
+
         stream.ignore_for_keep_alive();
-        if let (Lane::Stripe, Some(stripes)) = (lane, &mut self.stripes) {
-            stripes.on_outbound(stream);
-        } else if matches!(self.outbound, Outbound::Opening) {
-            // Otherwise the channel broke while the substream was opening; a retry is scheduled.
-            self.outbound = Outbound::Open(stream);
-            self.pacer.on_outbound();
+        if let Some(quic) = &mut self.quic {
+            quic.sender = self
+                .plane
+                .timed_transport(&mut stream)
+                .map(TimedSender::new);
         }
+        self.outbound = Outbound::Open(stream);
+        self.pacer.on_outbound();
     }
 
-    fn on_outbound_failed(&mut self, lane: Lane, unsupported: bool) {
-        if lane == Lane::Copies {
-            self.copies().on_outbound_failed(unsupported);
-        } else if let (Lane::Stripe, Some(stripes)) = (lane, &mut self.stripes) {
-            stripes.on_outbound_failed(unsupported);
-        } else if matches!(self.outbound, Outbound::Opening) {
+    fn on_outbound_failed(&mut self, unsupported: bool) {
+        if matches!(self.outbound, Outbound::Opening) {
             if unsupported {
                 self.outbound = Outbound::Gone;
             }
@@ -292,8 +278,8 @@ impl<P: Plane> Handler<P> {
         }
     }
 
-    /// The substream that must be requested, if any.
-    fn poll_open(&mut self, cx: &mut Context<'_>) -> Option<Lane> {
+    /// Whether the outbound substream must be requested.
+    fn poll_open(&mut self, cx: &mut Context<'_>) -> bool {
         if let Outbound::Waiting(delay) = &mut self.outbound
             && delay.poll_unpin(cx).is_ready()
         {
@@ -303,98 +289,51 @@ impl<P: Plane> Handler<P> {
         let wanted = self.port.active.load(Acquire) && self.port.wake.is_pending();
         if idle && wanted {
             self.outbound = Outbound::Opening;
-            return Some(Lane::First);
         }
-        if self.copies.as_mut().is_some_and(|it| it.poll_open()) {
-            return Some(Lane::Copies);
-        }
-        let stripes = self.stripes.as_mut()?;
-        stripes.poll_open(cx).then_some(Lane::Stripe)
+
+        idle && wanted
     }
 
-    fn copies(&mut self) -> &mut Copies {
-        self.copies.get_or_insert_with(|| Box::new(Copies::new()))
-    }
-
-    /// Passes on the plane's reports of stalls, and writes and reads the copies of a spare.
-    fn poll_copies(&mut self, cx: &mut Context<'_>) -> Poll<Stop> {
-        if self.port.wake.take_stalls() && self.pacer.accepts_extras() {
-            self.events.push_back(FromHandler::Stalled);
-        }
-        let Some(copies) = &mut self.copies else {
+    /// Writes and reads timed streams. They take their frames before the first substream does.
+    fn poll_timed(&mut self, cx: &mut Context<'_>) -> Poll<Stop> {
+        let Some(quic) = &mut self.quic else {
             return Poll::Pending;
         };
-        if self.port.active.load(Acquire) {
-            // A former spare has replaced the active connection.
-            copies.stop();
-        }
-        copies.poll_write(cx, &self.counters);
         let to = (self.peer, &*self.plane, &*self.counters);
-        copies.poll_read(cx, &mut self.inbound.frames, to)
-    }
+        let is_active = self.port.active.load(Acquire);
 
-    /// Writes and reads the stripes. They take timed frames first, and the main substream takes the
-    /// rest.
-    fn poll_stripes(&mut self, cx: &mut Context<'_>) -> Poll<Stop> {
-        let Some(stripes) = &mut self.stripes else {
-            return Poll::Pending;
-        };
-        let fills = matches!(self.outbound, Outbound::Open(_)) && self.port.active.load(Acquire);
-        if fills && self.port.wake.take() {
-            stripes.wake();
-            self.more = true;
+        if is_active
+            && let Outbound::Open(stream) = &mut self.outbound
+            && self.port.is_new.swap(false, AcqRel)
+        {
+            self.plane.sends_on(self.peer, stream);
         }
-        let mut is_paced = stripes.poll_write(cx, &mut self.pacer).is_pending();
-        if fills && !is_paced && stripes.wants_fill() {
-            match self
-                .pacer
-                .poll_batch(cx, &*self.plane, self.peer, Lane::Stripe)
-            {
-                // A single control frame goes over the first substream.
-                Poll::Pending | Poll::Ready(1) => is_paced = true,
-                Poll::Ready(budget) => stripes.fill(cx, &self.counters, |outs| {
-                    let more = self.plane.fill_stripes(self.peer, outs, budget);
-                    self.pacer
-                        .on_filled(Lane::Stripe, outs.iter().map(BytesMut::len).sum());
-                    if let Some(copies) = &self.copies {
-                        for out in outs.iter().filter(|out| !out.is_empty()) {
-                            copies.copy(&*self.plane, self.peer, out);
-                        }
-                    }
-                    more
-                }),
-            }
-            is_paced |= stripes.poll_write(cx, &mut self.pacer).is_pending();
+
+        if let Some(sender) = &mut quic.sender {
+            let is_woken = is_active && self.port.wake.take();
+            self.more |= is_woken;
+            sender.more = is_woken || (is_active && sender.more);
+            sender.poll(cx, &mut self.pacer, to);
         }
-        if fills && !is_paced && stripes.has_room() {
-            // The transport does not wake the task for a drained stripe, and the main substream may
-            // be blocked.
-            cx.waker().wake_by_ref();
+
+        if quic.receiver.has_stripes() && !self.pacer.accepts_stripes() {
+            quic.receiver = TimedReceiver::default();
         }
-        if !stripes.inbound.is_empty() && !self.pacer.accepts_extras() {
-            stripes.inbound.clear();
-        }
-        let mut at = 0;
-        while let Some((stream, reader)) = stripes.inbound.get_mut(at) {
-            let to = (self.peer, &*self.plane, &*self.counters);
-            match read(cx, stream, reader, &mut self.inbound.frames, to) {
-                Poll::Ready(Stop::Broken) => drop(stripes.inbound.swap_remove(at)),
-                Poll::Ready(violated) => return Poll::Ready(violated),
-                Poll::Pending => at += 1,
-            }
-        }
-        Poll::Pending
+        quic.receiver.poll(cx, &mut self.inbound.frames, to)
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<Stop> {
         let Outbound::Open(stream) = &mut self.outbound else {
             return Poll::Pending;
         };
+        // A wake that comes during this poll belongs to the timed streams of the next one.
+        let takes_wakes = self.quic.as_ref().is_none_or(|quic| quic.sender.is_none());
+
         for _ in 0..WRITES_MAX {
             let mut is_paced = false;
             if self.out.is_empty() {
                 let active = self.port.active.load(Acquire);
-                if active && (self.port.wake.take() || self.more) {
+                if active && ((takes_wakes && self.port.wake.take()) || self.more) {
                     match self
                         .pacer
                         .poll_batch(cx, &*self.plane, self.peer, Lane::First)
@@ -406,9 +345,6 @@ impl<P: Plane> Handler<P> {
                             self.pacer.on_filled(Lane::First, self.out.len());
                             add(&self.counters.frames_out, reader::count(&self.out));
                             add(&self.counters.bytes_out, self.out.len() as u64);
-                            if let Some(copies) = &self.copies {
-                                copies.copy(&*self.plane, self.peer, &self.out);
-                            }
                         }
                         Poll::Pending => is_paced = true,
                     }
@@ -451,39 +387,38 @@ impl<P: Plane> Handler<P> {
 }
 
 impl<P: Plane> ConnectionHandler for Handler<P> {
-    type FromBehaviour = ToHandler;
+    type FromBehaviour = Infallible;
     type ToBehaviour = FromHandler;
     type InboundProtocol = Accept;
     type OutboundProtocol = ReadyUpgrade<StreamProtocol>;
     type InboundOpenInfo = ();
-    type OutboundOpenInfo = Lane;
+    type OutboundOpenInfo = ();
 
     fn listen_protocol(&self) -> SubstreamProtocol<Self::InboundProtocol> {
-        let stripes = self.stripes.is_some() && self.pacer.accepts_extras();
+        let stripes = self.quic.is_some() && self.pacer.accepts_stripes();
         SubstreamProtocol::new(Accept { stripes }, ())
     }
 
     fn poll(
         &mut self,
         cx: &mut Context<'_>,
-    ) -> Poll<ConnectionHandlerEvent<Self::OutboundProtocol, Lane, Self::ToBehaviour>> {
+    ) -> Poll<ConnectionHandlerEvent<Self::OutboundProtocol, (), Self::ToBehaviour>> {
         self.port.wake.register(cx.waker());
         if self.port.acknowledged.load(Acquire) == self.breaks {
-            if let Some(lane) = self.poll_open(cx) {
-                let protocol = SubstreamProtocol::new(ReadyUpgrade::new(lane.protocol()), lane);
+            if self.poll_open(cx) {
+                let protocol =
+                    SubstreamProtocol::new(ReadyUpgrade::new(Lane::First.protocol()), ());
                 return Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol });
             }
             if let Outbound::Open(stream) = &mut self.outbound {
                 self.pacer.listen(cx, stream);
             }
             // Write before reading, because writing frees memory.
-            if let Poll::Ready(why) = self.poll_stripes(cx) {
+            if let Poll::Ready(why) = self.poll_timed(cx) {
                 self.stop(&why);
             } else if let Poll::Ready(why) = self.poll_write(cx) {
                 self.stop(&why);
             } else if let Poll::Ready(why) = self.poll_read(cx) {
-                self.stop(&why);
-            } else if let Poll::Ready(why) = self.poll_copies(cx) {
                 self.stop(&why);
             }
         }
@@ -493,11 +428,8 @@ impl<P: Plane> ConnectionHandler for Handler<P> {
         }
     }
 
-    fn on_behaviour_event(&mut self, event: ToHandler) {
-        match event {
-            ToHandler::RequestCopies => self.copies().request(),
-            ToHandler::CopyTo(queue) => self.copies().queue = queue,
-        }
+    fn on_behaviour_event(&mut self, never: Infallible) {
+        match never {}
     }
 
     #[expect(
@@ -506,16 +438,16 @@ impl<P: Plane> ConnectionHandler for Handler<P> {
     )]
     fn on_connection_event(
         &mut self,
-        event: ConnectionEvent<Self::InboundProtocol, Self::OutboundProtocol, (), Lane>,
+        event: ConnectionEvent<Self::InboundProtocol, Self::OutboundProtocol>,
     ) {
         match event {
             ConnectionEvent::FullyNegotiatedInbound(event) => self.on_inbound(event.protocol),
             ConnectionEvent::FullyNegotiatedOutbound(event) => {
-                self.on_outbound(event.info, event.protocol);
+                self.on_outbound(event.protocol);
             }
             ConnectionEvent::DialUpgradeError(event) => {
                 let unsupported = matches!(event.error, StreamUpgradeError::NegotiationFailed);
-                self.on_outbound_failed(event.info, unsupported);
+                self.on_outbound_failed(unsupported);
             }
             _ => {}
         }

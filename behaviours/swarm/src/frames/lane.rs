@@ -12,23 +12,21 @@ use libp2p::{
     core::upgrade::{InboundUpgrade, UpgradeInfo},
 };
 
-use super::wire::{COPY_PROTOCOL, PROTOCOL, STRIPE_PROTOCOL};
+use super::wire::{PROTOCOL, STRIPE_PROTOCOL};
 
 /// The purpose of a substream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
     /// All frames, in order.
     First,
-    /// Frames that may be reordered.
-    Stripe,
-    /// Copies of frames that another connection carries.
-    Copies,
+    /// Timed frames, which may be reordered.
+    Timed,
 }
 
 /// The inbound upgrade, which reports the purpose of each substream.
 #[derive(Clone, Copy, Debug)]
 pub struct Accept {
-    /// Whether stripes are accepted. The other lanes always are.
+    /// Whether stripes are accepted.
     pub(super) stripes: bool,
 }
 
@@ -36,8 +34,7 @@ impl Lane {
     pub(super) fn protocol(self) -> StreamProtocol {
         match self {
             Self::First => const { StreamProtocol::new(PROTOCOL) },
-            Self::Stripe => const { StreamProtocol::new(STRIPE_PROTOCOL) },
-            Self::Copies => const { StreamProtocol::new(COPY_PROTOCOL) },
+            Self::Timed => const { StreamProtocol::new(STRIPE_PROTOCOL) },
         }
     }
 }
@@ -45,9 +42,9 @@ impl Lane {
 impl Accept {
     fn lanes(self) -> Copied<slice::Iter<'static, Lane>> {
         let lanes: &[Lane] = if self.stripes {
-            &[Lane::First, Lane::Copies, Lane::Stripe]
+            &[Lane::First, Lane::Timed]
         } else {
-            &[Lane::First, Lane::Copies]
+            &[Lane::First]
         };
         lanes.iter().copied()
     }

@@ -56,7 +56,7 @@ struct Paced {
     reading: Option<Partial>,
     /// This node's latest announcement.
     writing: Partial,
-    /// The last batch of the first substream and of the stripes, if it was for others.
+    /// The last batch of the first substream and of the timed streams, if it was for others.
     lent: [Option<LentBatch>; 2],
 }
 
@@ -241,16 +241,16 @@ impl Pacer {
         cx.waker().wake_by_ref();
     }
 
-    /// Whether the peer may send stripes or copies. Not under an owner's download limit: each
+    /// Whether the peer may send stripes. Not under an owner's download limit: each
     /// substream has a window of its own, by which a released peer could exceed the limit.
-    pub(super) fn accepts_extras(&self) -> bool {
+    pub(super) fn accepts_stripes(&self) -> bool {
         !self.0.as_ref().is_some_and(|it| it.down.has_owner_limit())
     }
 }
 
 impl Paced {
     fn lent(&mut self, lane: Lane) -> &mut Option<LentBatch> {
-        &mut self.lent[usize::from(lane == Lane::Stripe)]
+        &mut self.lent[usize::from(lane == Lane::Timed)]
     }
 
     /// Bytes that the peer's rate allows now.

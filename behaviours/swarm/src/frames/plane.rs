@@ -1,10 +1,15 @@
 //! The interface between frame channels and the data plane.
 
+use std::collections::VecDeque;
+
 use bytes::{Bytes, BytesMut};
-use libp2p::Multiaddr;
+use libp2p::{Multiaddr, Stream};
 use opus_core::NodeId;
 
-use super::wake::Wake;
+use super::{
+    timed::{TimedBatch, TimedTransport},
+    wake::Wake,
+};
 use crate::meter::{Direction, Gate, Priority};
 
 /// The source and sink of frames. Called concurrently from the tasks of many connections.
@@ -28,22 +33,22 @@ pub trait Plane: Send + Sync + 'static {
     /// queue is empty. Returns whether more frames are queued.
     fn fill(&self, peer: NodeId, out: &mut BytesMut, budget: usize) -> bool;
 
-    /// Like [`Plane::fill`], for frames that may be reordered. Called before `fill`, on transports
-    /// where a lost packet delays only one substream.
-    ///
-    /// `outs` has one empty buffer per writable stripe, and `budget` covers all of them. Initially
-    /// there are no stripes; they open once this method returns `true`. Remaining frames go through
-    /// `fill`.
-    fn fill_stripes(&self, peer: NodeId, outs: &mut [BytesMut], budget: usize) -> bool {
-        let _ = (peer, outs, budget);
-        false
+    /// The timed streams of the connection that carries `stream`, if both ends have them.
+    fn timed_transport(&self, stream: &mut Stream) -> Option<Box<dyn TimedTransport>> {
+        let _ = stream;
+        None
     }
 
-    /// Appends copies of the frames in `batch` that are worth sending twice. `batch` is the result
-    /// of [`Plane::fill`], or one of [`Plane::fill_stripes`]. Called only while the peer asks for
-    /// copies; see [`Wake::report_stalls`]. The receiving plane must drop duplicates.
-    fn copy(&self, peer: NodeId, batch: &[u8], out: &mut BytesMut) {
-        let _ = (peer, batch, out);
+    /// Reports the substream on which frames leave for `peer`, after [`Plane::up`].
+    fn sends_on(&self, peer: NodeId, stream: &mut Stream) {
+        let _ = (peer, stream);
+    }
+
+    /// Like [`Plane::fill`], for frames that may be reordered. Called before `fill` on a connection
+    /// with timed streams. While those are blocked, `fill` may take such frames too.
+    fn fill_timed(&self, peer: NodeId, out: &mut VecDeque<TimedBatch>, budget: usize) -> bool {
+        let _ = (peer, out, budget);
+        false
     }
 
     /// A gate for the frames that leave for `remote`, or arrive from it. `None`: no limits apply.

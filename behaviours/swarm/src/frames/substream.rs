@@ -1,4 +1,4 @@
-//! Reads and writes the frames of one substream.
+//! Reads the frames of one substream.
 
 use std::{
     io,
@@ -6,9 +6,8 @@ use std::{
     task::{Context, Poll},
 };
 
-use bytes::{Buf, Bytes, BytesMut};
-use futures::{AsyncRead, AsyncWrite};
-use libp2p::Stream;
+use bytes::Bytes;
+use futures::AsyncRead;
 use opus_core::NodeId;
 
 use super::{counters::Counters, plane::Plane, reader::Reader};
@@ -36,7 +35,7 @@ impl From<io::Error> for Stop {
 /// Reads frames and delivers them to the plane. `frames` is scratch space, empty between calls.
 pub(super) fn read<P: Plane>(
     cx: &mut Context<'_>,
-    stream: &mut Stream,
+    stream: &mut (impl AsyncRead + Unpin),
     reader: &mut Reader,
     frames: &mut Vec<Bytes>,
     (peer, plane, counters): (NodeId, &P, &Counters),
@@ -44,7 +43,10 @@ pub(super) fn read<P: Plane>(
     for _ in 0..READS_MAX {
         let count = match Pin::new(&mut *stream).poll_read(cx, reader.spare_mut()) {
             Poll::Ready(Ok(count)) if count > 0 => count,
-            Poll::Ready(Ok(_) | Err(_)) => return Poll::Ready(Stop::Broken),
+            Poll::Ready(Ok(_) | Err(_)) => {
+                reader.idle();
+                return Poll::Ready(Stop::Broken);
+            }
             Poll::Pending => {
                 reader.idle();
                 if frames.capacity() > FRAMES_IDLE_MAX {
@@ -68,26 +70,4 @@ pub(super) fn read<P: Plane>(
     }
     cx.waker().wake_by_ref();
     Poll::Pending
-}
-
-/// Writes up to `allowed` bytes of `out`, until the substream blocks. Returns `false` if it broke.
-pub(super) fn write(
-    cx: &mut Context<'_>,
-    stream: &mut Stream,
-    out: &mut BytesMut,
-    allowed: usize,
-) -> bool {
-    let rest = out.len().saturating_sub(allowed);
-    while out.len() > rest {
-        match Pin::new(&mut *stream).poll_write(cx, &out[..out.len() - rest]) {
-            Poll::Ready(Ok(count)) if count > 0 => out.advance(count),
-            Poll::Ready(Ok(_) | Err(_)) => return false,
-            Poll::Pending => return true,
-        }
-    }
-    if out.is_empty() {
-        // An idle substream holds no buffer.
-        *out = BytesMut::new();
-    }
-    !matches!(Pin::new(stream).poll_flush(cx), Poll::Ready(Err(_)))
 }

@@ -5,7 +5,7 @@ use std::{
         Arc,
         atomic::{
             AtomicBool,
-            Ordering::{AcqRel, Acquire, Release},
+            Ordering::{AcqRel, Acquire},
         },
     },
     task::Waker,
@@ -20,7 +20,6 @@ pub struct Wake(Arc<WakeState>);
 #[derive(Debug, Default)]
 struct WakeState {
     pending: AtomicBool,
-    stalled: AtomicBool,
     waker: AtomicWaker,
     is_remote: bool,
 }
@@ -45,13 +44,6 @@ impl Wake {
         }
     }
 
-    /// Reports that lost packets stall the peer's timed frames. The channel then asks the peer for
-    /// copies on a second connection, until two minutes after the last report.
-    pub fn report_stalls(&self) {
-        self.0.stalled.store(true, Release);
-        self.nudge();
-    }
-
     /// Whether [`Wake::wake`] was called since the last [`Wake::take`].
     pub fn is_pending(&self) -> bool {
         self.0.pending.load(Acquire)
@@ -60,11 +52,6 @@ impl Wake {
     /// Returns and clears [`Wake::is_pending`]. For handlers, and for tests of planes.
     pub fn take(&self) -> bool {
         self.0.pending.swap(false, AcqRel)
-    }
-
-    /// Whether [`Wake::report_stalls`] was called since the last call.
-    pub(crate) fn take_stalls(&self) -> bool {
-        self.0.stalled.load(Acquire) && self.0.stalled.swap(false, AcqRel)
     }
 
     /// Polls the handler without asking for a `fill`.

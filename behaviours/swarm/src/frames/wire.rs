@@ -3,11 +3,8 @@
 /// The libp2p protocol name.
 pub const PROTOCOL: &str = "/opus/frames/1";
 
-/// The protocol name of stripes, whose frames may be reordered.
+/// The protocol name of stripes: the parallel substreams on which released nodes send timed frames.
 pub const STRIPE_PROTOCOL: &str = "/opus/frames/1/stripe";
-
-/// The protocol name of copies. The receiver of the frames opens this substream.
-pub const COPY_PROTOCOL: &str = "/opus/frames/1/copy";
 
 /// Maximum frame size without the prefix: 64 bytes of header, 64 KiB of payload and a signature.
 pub const FRAME_BYTES_MAX: usize = 64 + (64 << 10) + 64;

@@ -245,15 +245,12 @@ impl Budget {
     ) -> bool {
         let payload = (priority < Priority::Control).then_some(direction);
         let mut time = None;
-        if zone == Zone::Remote {
-            self.remote_bytes += u64::from(cost.up);
-            // The control messages of a relay can exceed a low pace, and would stop all its
-            // circuits.
-            if payload.is_some()
-                && let Some((bucket, _)) = &mut self.line
-            {
-                bucket.overdraw(*time.insert(now()), cost.up);
-            }
+        // The control messages of a relay can exceed a low pace, and would stop all its circuits.
+        if zone == Zone::Remote
+            && payload.is_some()
+            && let Some((bucket, _)) = &mut self.line
+        {
+            bucket.overdraw(*time.insert(now()), cost.up);
         }
         for (direction, bytes) in [(Direction::Up, cost.up), (Direction::Down, cost.down)] {
             let rate = self.rates[direction as usize].as_mut();

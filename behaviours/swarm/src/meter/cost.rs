@@ -62,6 +62,14 @@ pub(super) struct Cost {
 }
 
 impl Cost {
+    /// The retransmissions beyond the allowance that all payload has paid.
+    pub(super) fn of_loss(sent: u64, lost: u64) -> Self {
+        Self {
+            up: saturate(lost.saturating_sub(sent * RETRANSMITTED_PERCENT / 100)),
+            down: 0,
+        }
+    }
+
     /// The cost of keeping a connection open for `time`.
     pub(super) fn idle(time: Duration) -> Self {
         let bytes = (time * IDLE_BYTES_PER_S).as_secs();

@@ -74,10 +74,11 @@ impl Gate {
     }
 
     /// Bytes that may pass now at `priority`; `None` if it has to wait. Arms no timer.
-    pub fn try_grant(&self, priority: Priority) -> Option<usize> {
+    pub fn try_grant(&mut self, priority: Priority) -> Option<usize> {
         if self.route.zone == Zone::Loopback {
             return Some(usize::MAX);
         }
+        self.priority = priority;
         self.grant(priority).ok()
     }
 
@@ -86,7 +87,7 @@ impl Gate {
         let begins_packet = !std::mem::replace(&mut self.is_continued, true);
         let cost = self.route.cost(self.direction, bytes, begins_packet);
         self.meter
-            .charge_as(self.route.zone, cost, self.direction, self.priority);
+            .charge_as(self.route, cost, self.direction, self.priority);
     }
 
     /// Counts `bytes` of frames for others, before their substream counts them as committed.
@@ -96,6 +97,11 @@ impl Gate {
         self.meter
             .budget()
             .charge_lent(now, self.route.zone, cost.up);
+    }
+
+    /// The route.
+    pub const fn route(&self) -> Route {
+        self.route
     }
 
     /// Whether the route crosses the line.

@@ -2,17 +2,25 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    io,
+    pin::Pin,
     sync::{
         Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
+    task::{Context, Poll},
+    time::Duration,
 };
 
 use bytes::{Bytes, BytesMut};
+use futures::{AsyncWrite, StreamExt, io::Cursor, stream};
+use libp2p::Stream;
 use opus_core::NodeId;
-use tokio::sync::watch;
+use tokio::sync::{broadcast, watch};
 
-use crate::frames::{Plane, Wake, put_frame};
+use crate::frames::{
+    Arrivals, Plane, TimedBatch, TimedReader, TimedTransport, TimedWriter, Wake, put_frame,
+};
 
 #[derive(Debug)]
 pub(super) struct TestPlane {
@@ -20,8 +28,8 @@ pub(super) struct TestPlane {
     pub(super) changed: watch::Sender<u64>,
     /// Refuses all frames.
     pub(super) strict: AtomicBool,
-    /// Sends reorderable frames only on stripes, as if the main substream were blocked.
-    pub(super) stripes_only: AtomicBool,
+    /// Sends reorderable frames only on timed streams, as if the main substream were blocked.
+    pub(super) timed_only: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -30,8 +38,10 @@ pub(super) struct State {
     queues: BTreeMap<NodeId, VecDeque<Bytes>>,
     /// Frames that may be reordered.
     loose: BTreeMap<NodeId, VecDeque<Bytes>>,
-    /// Maximum number of stripes in one fill.
-    pub(super) stripes: usize,
+    /// Stands in for the timed streams of Opus's own transport.
+    pub(super) pipe: Option<TimedPipe>,
+    /// Batches given to `fill_timed`.
+    pub(super) batches: usize,
     pub(super) received: Vec<(NodeId, Bytes)>,
     /// Channel events in order: `true` for up, `false` for down.
     pub(super) channels: Vec<(NodeId, bool)>,
@@ -45,7 +55,7 @@ impl TestPlane {
             state: Mutex::default(),
             changed,
             strict: AtomicBool::new(false),
-            stripes_only: AtomicBool::new(false),
+            timed_only: AtomicBool::new(false),
         }
     }
 
@@ -111,7 +121,7 @@ impl Plane for TestPlane {
     fn fill(&self, peer: NodeId, out: &mut BytesMut, budget: usize) -> bool {
         let mut state = self.state();
         let before = out.len();
-        if !self.stripes_only.load(Relaxed) {
+        if !self.timed_only.load(Relaxed) {
             let loose = std::mem::take(state.loose.entry(peer).or_default());
             state.queues.entry(peer).or_default().extend(loose);
         }
@@ -127,19 +137,66 @@ impl Plane for TestPlane {
         more
     }
 
-    fn fill_stripes(&self, peer: NodeId, outs: &mut [BytesMut], _budget: usize) -> bool {
-        assert!(
-            outs.iter().all(BytesMut::is_empty),
-            "stripe buffers must be empty"
-        );
-        let mut state = self.state();
-        state.stripes = state.stripes.max(outs.len());
+    fn timed_transport(&self, _: &mut Stream) -> Option<Box<dyn TimedTransport>> {
+        Some(Box::new(self.state().pipe.clone()?))
+    }
+
+    fn fill_timed(&self, peer: NodeId, out: &mut VecDeque<TimedBatch>, _budget: usize) -> bool {
+        let state = &mut *self.state();
         let queue = state.loose.entry(peer).or_default();
-        for out in outs {
-            if let Some(frame) = queue.pop_front() {
-                put_frame(out, &frame);
-            }
+
+        if let Some(frame) = queue.pop_front() {
+            let mut bytes = BytesMut::new();
+            put_frame(&mut bytes, &frame);
+            state.batches += 1;
+            out.push_back(TimedBatch {
+                bytes: bytes.freeze(),
+                lifetime: Duration::from_secs(1),
+                is_repairable: state.batches.is_multiple_of(2),
+            });
         }
+
         !queue.is_empty()
+    }
+}
+
+/// Carries timed streams in one direction. Each write is a whole stream.
+#[derive(Clone, Debug)]
+pub(super) struct TimedPipe(pub(super) broadcast::Sender<Vec<u8>>);
+
+impl TimedTransport for TimedPipe {
+    fn send_datagram(&mut self, bytes: &[u8]) -> bool {
+        self.0.send(bytes.to_vec()).is_ok()
+    }
+
+    fn open(&self, _: Duration) -> TimedWriter {
+        Box::new(self.clone())
+    }
+
+    fn arrivals(&self) -> Arrivals {
+        stream::unfold(self.0.subscribe(), |mut pipe| async {
+            let stream: TimedReader = Box::new(Cursor::new(pipe.recv().await.ok()?));
+            Some((stream, pipe))
+        })
+        .boxed()
+    }
+}
+
+impl AsyncWrite for TimedPipe {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        assert!(self.send_datagram(bytes));
+        Poll::Ready(Ok(bytes.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_close(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
     }
 }

@@ -11,7 +11,6 @@ use crate::{
     flight::Aim,
     frame::{HEADER, Hello, LaneFrame, SessionFrame, Slot, decode_address},
     outbox::{SessionTask, length},
-    packets::PacketOffer,
     reader::Piece,
     substream::{SubstreamId, SubstreamState},
 };
@@ -185,6 +184,7 @@ impl Session {
         if slot == Slot::URGENT {
             // Stripes have no pings, so they stay on the connection of this lane.
             Slot::stripes().for_each(|stripe| self.clear_slot(stripe));
+            self.datagrams.end_unordered();
             self.datagrams.restart();
         }
         self.substreams.insert(slot, state);
@@ -237,6 +237,7 @@ impl Session {
                 SessionFrame::Ack(of, position) => self.on_ack(now, of, position)?,
                 SessionFrame::Pong(time) => {
                     let delay = Duration::from_micros(now.as_micros().saturating_sub(time));
+                    state.round_trip = delay;
                     if slot == Slot::BULK {
                         self.out.flight.on_round_trip(now, delay);
                     }
@@ -251,13 +252,14 @@ impl Session {
                     self.channels
                         .on_datagram(&mut self.out, piece.channel, &piece.body);
                 }
-                SessionFrame::Offer(port) => {
-                    let key = *piece.body.first_chunk().ok_or(Cut::Violation)?;
-                    self.datagrams
-                        .packets
-                        .on_offer(now, PacketOffer { port, key });
-                    self.send_datagrams(now);
+                SessionFrame::Report(report) if slot == Slot::URGENT => {
+                    let before = std::mem::replace(&mut state.peer_report, report);
+                    self.datagrams.is_unordered = report.takes_datagrams;
+                    if report.seeks_detour && !before.seeks_detour {
+                        self.out.woken.insert(SessionTask::Paths);
+                    }
                 }
+                SessionFrame::Report(_) | SessionFrame::Offer(_) => {}
                 SessionFrame::Close(cut) => return Err(cut),
             }
         }
@@ -287,9 +289,6 @@ impl Session {
         } else if let LaneFrame::Open(target) | LaneFrame::OpenFor(target) = frame {
             let is_new =
                 self.side == Side::Listener && self.channels.insert(&self.out, channel, target);
-            self.out
-                .woken
-                .extend(target.is_udp.then_some(SessionTask::Paths));
             let client = decode_address(body);
             self.opened.extend(is_new.then_some(Opened {
                 channel,

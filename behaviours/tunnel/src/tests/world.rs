@@ -37,6 +37,8 @@ pub(super) struct TestEnd {
     pub(super) actions: Vec<PathAction<usize>>,
     woken: BTreeSet<SessionTask>,
     poll_at: Time,
+    /// The measurements in progress, each with the time of its result.
+    probes: Vec<(Time, Connection<usize>)>,
 }
 
 /// A connection with an unbounded queue in each direction.
@@ -79,6 +81,7 @@ impl Pair {
                 actions: Vec::new(),
                 woken: BTreeSet::new(),
                 poll_at: Time::ZERO,
+                probes: Vec::new(),
             }),
             wires: BTreeMap::new(),
             pipes: Vec::new(),
@@ -201,6 +204,12 @@ impl Pair {
     }
 
     fn run_tasks(&mut self, at: usize) {
+        let end = &mut self.ends[at];
+        for (_, on) in end.probes.extract_if(.., |(due, _)| *due <= self.now) {
+            end.paths
+                .on_opened(self.now, &mut end.session, Slot::QUERY, on);
+        }
+
         if self.now >= self.ends[at].poll_at {
             self.poll_paths(at);
         }
@@ -208,7 +217,8 @@ impl Pair {
             let end = &mut self.ends[at];
             match end.woken.pop_first().or_else(|| end.session.poll_wake()) {
                 None => return,
-                Some(SessionTask::Packets) => panic!("no socket was offered"),
+                // Tests move these themselves.
+                Some(SessionTask::Datagrams) => {}
                 Some(SessionTask::Paths) => self.poll_paths(at),
                 Some(SessionTask::Substream(slot)) => self.transmit(at, slot),
                 Some(SessionTask::Channel(id)) => {
@@ -234,6 +244,13 @@ impl Pair {
             .poll(self.now, &mut end.session, &connections, self.refused_at)
         {
             end.actions.push(action);
+            if let PathAction::Open(Slot::QUERY, on) = action
+                && at == 0
+                && !self.wires[&on.id].is_silent
+            {
+                end.probes
+                    .push((self.now + 2 * self.wires[&on.id].delay, on));
+            }
             if let PathAction::Open(slot, on) = action
                 && slot != Slot::QUERY
                 && !self.wires[&on.id].is_silent

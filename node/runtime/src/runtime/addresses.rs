@@ -18,10 +18,14 @@ use opus_transport::net::{
 };
 
 pub use self::reachability::Reachability;
-use self::{circuits::Circuits, mappings::PortMapper, stacks::Stacks, testers::Testers};
+use self::{
+    circuits::Circuits, detours::DetourReservations, mappings::PortMapper, stacks::Stacks,
+    testers::Testers,
+};
 use super::{ctx::RuntimeCtx, event_log::Level};
 
 mod circuits;
+mod detours;
 mod mappings;
 mod reachability;
 mod stacks;
@@ -42,6 +46,7 @@ pub(super) struct Addresses {
     testers: Testers,
     mapper: Option<PortMapper>,
     circuits: Circuits,
+    detours: DetourReservations,
     /// When all connections were last checked.
     checked_at: Option<Time>,
     /// Whether the owner's policy and limits allow new circuits for others.
@@ -56,6 +61,7 @@ impl Addresses {
             testers: Testers::new(rand::SeedableRng::from_rng(&mut rng)),
             mapper: None,
             circuits: Circuits::new(rng),
+            detours: DetourReservations::default(),
             checked_at: None,
             relays_circuits: true,
         }
@@ -156,9 +162,32 @@ impl Addresses {
         listener: ListenerId,
         was_held: bool,
     ) {
+        self.detours.on_listener_closed(listener);
         if self.circuits.on_listener_closed(ctx, listener, was_held) {
             self.poll_circuits(ctx);
         }
+    }
+
+    /// Makes this node reachable for `peer` through further relays, for a while.
+    pub(super) fn reserve_for_detour(&mut self, ctx: &mut RuntimeCtx, peer: PeerId) {
+        if ctx.options.relay_client && !ctx.draining {
+            let mut relays = circuits::connected_relays(ctx);
+            relays.retain(|relay| {
+                relay.peer != peer && !self.circuits.relays().contains(&relay.peer)
+            });
+
+            self.detours.reserve(
+                ctx,
+                relays
+                    .iter()
+                    .map(|relay| (relay.peer, relay.circuit_address())),
+            );
+        }
+    }
+
+    /// The relay whose reservation waits for a connection over QUIC.
+    pub(super) fn next_relay(&self) -> Option<PeerId> {
+        self.circuits.next_relay()
     }
 
     /// Allows or forbids new circuits for other nodes.
@@ -355,7 +384,9 @@ impl Addresses {
         }
         // Many peers have no IPv6.
         let is_public = self.reach.is_public_v4(now).or(self.reach.is_public(now));
-        self.circuits.reserve(ctx, now, is_public);
+        self.detours.expire(ctx);
+        self.circuits
+            .reserve(ctx, now, is_public, &mut self.detours);
     }
 }
 

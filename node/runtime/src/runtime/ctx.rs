@@ -60,6 +60,30 @@ pub(super) struct RuntimeCtx {
 }
 
 impl RuntimeCtx {
+    /// The connected circuit relays, in the order in which detours try them. Two ends most likely
+    /// have their bootstrap nodes in common.
+    pub(super) fn nearest_relays(&self) -> Vec<(PeerId, Option<Duration>, Option<Multiaddr>)> {
+        let mut relays: Vec<_> = self.peers.relays().collect();
+        relays.sort_by_key(|(relay, rtt, _)| {
+            (
+                self.is_lossy(*relay),
+                !self.book().is_configured(relay),
+                rtt.unwrap_or(Duration::MAX),
+            )
+        });
+
+        relays
+    }
+
+    /// Whether the direct path to `peer` loses more packets than repairs cope with.
+    pub(super) fn is_lossy(&self, peer: PeerId) -> bool {
+        self.guard
+            .traffic()
+            .quic_paths()
+            .towards(peer)
+            .is_some_and(|path| path.needs_detour)
+    }
+
     pub(super) fn now(&self) -> Time {
         self.clock.now()
     }

@@ -3,7 +3,7 @@
 //! These dials ignore the address book's backoff and overlap each other, because a dial that began
 //! during an outage may not notice its end for ten seconds.
 
-use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use libp2p::{
     Multiaddr, PeerId,
@@ -18,14 +18,15 @@ use opus_congestion::is_distant;
 use opus_core::{Bucket, Contact, NodeId, OverlayId, Time};
 use opus_swarm::{
     frames::is_quic,
-    meter::Direction,
     peer_id,
     streams::{self, Inbound, Requested},
 };
 use opus_transport::net::addr::{ip_of, is_relayed, relay_of, twin_of, without_peer};
-use opus_tunnel::{Carrier, Connection, PathAction, Slot};
+use opus_tunnel::{Carrier, Connection, PathAction, PathOutlook, Slot};
 
-use super::{bootstrap::innermost, ctx::RuntimeCtx};
+use super::{addresses::Addresses, bootstrap::innermost, ctx::RuntimeCtx};
+
+mod quality;
 
 /// Minimum interval between two dials of one kind to one peer.
 const DIAL_INTERVAL: Duration = Duration::from_secs(2);
@@ -35,7 +36,7 @@ const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
 const DIALS_PER_S: u32 = 3;
 const DIALS_BURST: u32 = 12;
 /// Relays through which a peer is dialled: its own, and then others, to which it may have moved.
-const RELAYS_MAX: usize = 4;
+const RELAYS_MAX: usize = 6;
 /// Circuits to one peer from which no further one is dialled.
 const CIRCUITS_MAX: usize = 4;
 /// Time for which a full relay is reported.
@@ -65,14 +66,14 @@ enum RedialStep {
 pub(crate) struct PathControl<'a> {
     redials: &'a mut Redials,
     ctx: &'a mut RuntimeCtx,
+    addresses: &'a mut Addresses,
 }
 
 /// The inputs of [`opus_tunnel::Paths::poll`].
 pub(crate) struct PathView {
     pub(crate) connections: Vec<Connection<ConnectionId>>,
     pub(crate) refused_at: Option<Time>,
-    /// The address with which the session may exchange packets.
-    pub(crate) packets_to: Option<IpAddr>,
+    pub(crate) outlook: PathOutlook,
 }
 
 /// The connection of a survey's substream.
@@ -91,8 +92,16 @@ impl Redials {
         }
     }
 
-    pub(super) const fn control<'a>(&'a mut self, ctx: &'a mut RuntimeCtx) -> PathControl<'a> {
-        PathControl { redials: self, ctx }
+    pub(super) const fn control<'a>(
+        &'a mut self,
+        ctx: &'a mut RuntimeCtx,
+        addresses: &'a mut Addresses,
+    ) -> PathControl<'a> {
+        PathControl {
+            redials: self,
+            ctx,
+            addresses,
+        }
     }
 
     /// Records that all ports of a wanted peer are closed, or that its relay is full.
@@ -189,10 +198,7 @@ impl PathControl<'_> {
     /// Opens the substream of a survey on the best connection.
     pub(crate) fn open_survey(&mut self, peer: NodeId) -> Option<(SurveyPath, Requested)> {
         let (best, end) = self.streams().connections(peer).next()?;
-        let relay = match end {
-            ConnectedPoint::Dialer { address, .. } => relay_of(address),
-            ConnectedPoint::Listener { local_addr, .. } => relay_of(local_addr),
-        };
+        let relay = relay_at(end);
         let carrier = self.carrier_of(peer, end);
         let opening = self.ctx.behaviour().opus.survey.open_on(peer, best);
         Some((SurveyPath { carrier, relay }, opening))
@@ -212,7 +218,10 @@ impl PathControl<'_> {
                     opening.push((slot, on, streams.open_on(peer, on.id)));
                 }
                 PathAction::Search => self.search(peer),
-                PathAction::Punch => self.punch(peer),
+                PathAction::Punch(used) => self.punch(peer, Some(used)),
+                PathAction::Reserve => self.addresses.reserve_for_detour(self.ctx, peer_id(&peer)),
+                PathAction::Detour => self.add_circuit(peer),
+                PathAction::CloseLossy => self.close_lossy_circuits(peer),
                 PathAction::Add(carrier) => self.add(peer, carrier),
                 PathAction::Check => {
                     let relays = self.relays_of(peer).into_iter().map(|(relay, _)| relay);
@@ -225,32 +234,6 @@ impl PathControl<'_> {
         opening
     }
 
-    /// Dials QUIC to the distant peers with which data has passed over TCP. Both ends see that
-    /// data, so two homes dial together, and punch a hole.
-    pub(super) fn upgrade_to_quic(&mut self) {
-        let now = self.ctx.now();
-        for node in self.ctx.guard.traffic().take_busy_over_tcp() {
-            let peer = peer_id(&node);
-            if !self
-                .ctx
-                .peers
-                .get(&peer)
-                .is_some_and(|link| link.wants_quic(now))
-            {
-                continue;
-            }
-
-            self.add(node, Carrier::Quic);
-
-            // A dial that the rate limit has held back is repeated with the next data.
-            if self.redials.last.contains_key(&(peer, RedialStep::Add))
-                && let Some(link) = self.ctx.peers.get_mut(&peer)
-            {
-                link.upgrade.on_dialled(now);
-            }
-        }
-    }
-
     pub(crate) fn view(&self, peer: NodeId) -> PathView {
         let connections = self
             .streams()
@@ -261,7 +244,7 @@ impl PathControl<'_> {
             });
         PathView {
             connections: connections.collect(),
-            packets_to: self.packets_to(peer),
+            outlook: self.outlook(peer),
             refused_at: self
                 .redials
                 .last
@@ -296,18 +279,6 @@ impl PathControl<'_> {
         self.streams().reaches(peer)
     }
 
-    fn packets_to(&self, peer: NodeId) -> Option<IpAddr> {
-        // Only a connection can hold its sender to the owner's download limit.
-        let limit = self.ctx.guard.traffic().meter().rate(Direction::Down);
-        let ends = self.streams().connections(peer).map(|(_, end)| end);
-        let direct = ends.filter(|end| !end.is_relayed());
-        // The lowest address, so that both nodes choose the same family.
-        let ip = direct
-            .filter_map(|end| ip_of(end.get_remote_address()))
-            .min()?;
-        (!ip.is_loopback() && limit.is_none_or(|it| it.is_default)).then_some(ip)
-    }
-
     fn search(&mut self, peer: NodeId) {
         self.dial_peer(peer);
         for (relay, circuit) in self.relays_of(peer) {
@@ -329,9 +300,10 @@ impl PathControl<'_> {
     }
 
     /// libp2p punches only on a new circuit. It replaces the last attempt's circuit.
-    fn punch(&mut self, peer: NodeId) {
+    fn punch(&mut self, peer: NodeId, used: Option<ConnectionId>) {
         let spares = self.streams().connections(peer).skip(1);
-        let own = spares.filter(|(_, end)| end.is_relayed() && end.is_dialer());
+        let own =
+            spares.filter(|&(id, end)| end.is_relayed() && end.is_dialer() && Some(id) != used);
         if let Some((last, _)) = own.last() {
             self.ctx.swarm.close_connection(last);
         }
@@ -416,14 +388,18 @@ impl PathControl<'_> {
     /// The relays that may lead to `peer`, each with the address of its circuit.
     fn relays_of(&self, peer: NodeId) -> Vec<(PeerId, Multiaddr)> {
         let peer = peer_id(&peer);
-        let guesses = self.ctx.peers.relays().filter_map(|(relay, ..)| {
-            let address = self.direct_addresses(relay).into_iter().next()?;
-            Some(
-                address
-                    .with(Protocol::P2p(relay))
-                    .with(Protocol::P2pCircuit),
-            )
-        });
+        let guesses = self
+            .ctx
+            .nearest_relays()
+            .into_iter()
+            .filter_map(|(relay, ..)| {
+                let address = self.direct_addresses(relay).into_iter().next()?;
+                Some(
+                    address
+                        .with(Protocol::P2p(relay))
+                        .with(Protocol::P2pCircuit),
+                )
+            });
         let mut relays = Vec::new();
         for circuit in self.ctx.book().addresses(&peer).into_iter().chain(guesses) {
             let is_new = |it: &PeerId| *it != peer && relays.iter().all(|(other, _)| other != it);
@@ -456,7 +432,9 @@ impl PathControl<'_> {
                 .quic_paths()
                 .towards(peer_id(&peer))
             {
-                Some(path) if is_distant(path.rtt_min) && !is_loopback => Carrier::Quic,
+                Some(path) if (is_distant(path.rtt_min) || path.was_lossy) && !is_loopback => {
+                    Carrier::Quic
+                }
                 Some(_) | None => Carrier::LocalQuic,
             }
         } else if is_loopback {
@@ -468,6 +446,14 @@ impl PathControl<'_> {
 
     fn streams(&self) -> &streams::Behaviour {
         &self.ctx.swarm.behaviour().opus.tunnels_3
+    }
+}
+
+/// The relay of a circuit.
+fn relay_at(end: &ConnectedPoint) -> Option<PeerId> {
+    match end {
+        ConnectedPoint::Dialer { address, .. } => relay_of(address),
+        ConnectedPoint::Listener { local_addr, .. } => relay_of(local_addr),
     }
 }
 

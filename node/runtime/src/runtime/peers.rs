@@ -7,7 +7,7 @@ use std::{
 };
 
 use libp2p::{Multiaddr, PeerId, swarm::ConnectionId};
-use opus_congestion::QuicUpgrade;
+use opus_congestion::{QuicUpgrade, is_distant};
 use opus_core::{FlatMap, Time};
 use opus_swarm::{frames::is_quic, meter::Route};
 use opus_transport::net::{
@@ -67,10 +67,14 @@ pub(super) struct ConnectedPeer {
 }
 
 impl ConnectedPeer {
+    /// Whether the peer is distant, and has no connection over QUIC.
+    pub(super) fn lacks_quic(&self) -> bool {
+        self.ping_min.is_some_and(is_distant) && !self.direct().any(|end| is_quic(&end.address))
+    }
+
     /// Whether to dial QUIC, given that the peer is busy.
     pub(super) fn wants_quic(&self, now: Time) -> bool {
-        let has_quic = self.direct().any(|end| is_quic(&end.address));
-        !has_quic
+        self.lacks_quic()
             && self
                 .ping_min
                 .is_some_and(|rtt| self.upgrade.is_due(now, rtt))

@@ -3,7 +3,7 @@
 //! Each part owns its fields and receives the shared [`RuntimeCtx`]. [`Core`] dispatches events to
 //! the parts, and implements the operations that involve several of them.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use libp2p::Swarm;
 use opus_core::{NodeId, OverlayId, Seed};
@@ -95,7 +95,14 @@ impl Core {
 
     /// Operations on the paths of tunnels.
     pub(crate) const fn paths(&mut self) -> PathControl<'_> {
-        self.redials.control(&mut self.ctx)
+        self.redials.control(&mut self.ctx, &mut self.addresses)
+    }
+
+    /// The probe's smoothed round trip to `node`.
+    pub(crate) fn probed_rtt(&self, node: NodeId) -> Option<Duration> {
+        let path = self.ctx.probe().path(self.ctx.now(), node)?;
+
+        Some(Duration::from_micros(path.rtt_smoothed_us.into()))
     }
 
     /// Copies the addresses that the machines have for `node` into the address book.
@@ -130,9 +137,9 @@ impl Core {
         self.addresses.poll(&mut self.ctx);
         self.health.poll(&self.ctx);
         self.limits.account(&self.ctx);
-        self.ctx.guard.traffic().quic_paths().sample(self.ctx.now());
         self.redials.expire(self.ctx.now());
         self.paths().upgrade_to_quic();
+        self.paths().report_to_plans();
         self.poll_relay();
     }
 

@@ -50,6 +50,7 @@ pub(super) fn site_event(event: &SiteEvent) {
         | SiteEvent::Relay(_)
         | SiteEvent::Help(_)
         | SiteEvent::Access(_)
+        | SiteEvent::Unreachable(_)
         | SiteEvent::Plan(_) => &Name(event),
     };
     tracing::debug!(target: "opus_site", event = ?shown, "site event");

@@ -21,6 +21,7 @@ mod capacity;
 mod delivery;
 mod files;
 mod overlays;
+mod paths;
 mod permits;
 mod replicas;
 mod tunnels;

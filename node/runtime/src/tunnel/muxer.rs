@@ -135,6 +135,20 @@ impl Muxer {
         Some(result)
     }
 
+    /// The next QUIC datagram, while `urgent` is the current substream of its lane.
+    pub(super) fn poll_datagram(&self, cx: &Context<'_>, urgent: SubstreamId) -> Poll<Vec<u8>> {
+        let mut state = self.lock();
+        if !state.session.is_current(urgent) {
+            return Poll::Pending;
+        }
+
+        self.wake_others(&mut state, Some((SessionTask::Datagrams, cx)));
+        state
+            .session
+            .poll_datagram()
+            .map_or(Poll::Pending, Poll::Ready)
+    }
+
     /// Waits until the paths need attention. Only one task may call this.
     pub(super) async fn changed(&self) {
         self.0.paths.notified().await;

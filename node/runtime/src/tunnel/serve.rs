@@ -21,7 +21,7 @@ use super::{
     program,
     proxy::proxy,
     sessions::{Sessions, supervise},
-    substream,
+    substream, unordered,
 };
 
 /// Timeout for the hello of version 3, which may wait behind a full line.
@@ -92,7 +92,12 @@ async fn greet(tunnels: &Tunnels, peer: NodeId, mut socket: Stream) {
         None => return substream::finish(socket, &unknown_session()).await,
     };
     if let Some(attachment) = muxer.with(|session| session.accept(hello)) {
-        spawn(substream::run(muxer, attachment, socket));
+        spawn(unordered::run_with(
+            tunnels.handle().traffic().clone(),
+            muxer,
+            attachment,
+            socket,
+        ));
     }
 }
 

@@ -14,8 +14,7 @@ use tokio::{sync::watch, time::sleep};
 
 use super::{
     muxer::{Closer, Muxer},
-    packets::PacketSocket,
-    substream,
+    unordered,
 };
 use crate::runtime::{Handle, Level};
 
@@ -95,7 +94,6 @@ pub(super) async fn supervise(
     let _closer = Closer(muxer.clone());
     let mut paths = Paths::default();
     let mut opening = FuturesUnordered::new();
-    let mut packets: Option<PacketSocket> = None;
     while let Ok(view) = handle.ask(move |core| core.paths().view(peer)).await {
         // The clients would otherwise wait two minutes for a path.
         if handle
@@ -104,6 +102,7 @@ pub(super) async fn supervise(
         {
             muxer.with(|session| session.close(Cut::Expelled));
         }
+        paths.set_outlook(view.outlook);
         let actions =
             muxer.with(|it| paths.poll(muxer.now(), it, &view.connections, view.refused_at));
         if let Some(cut) = muxer.with(|session| session.end()) {
@@ -120,15 +119,6 @@ pub(super) async fn supervise(
             break;
         }
         path.send_if_modified(|via| std::mem::replace(via, paths.via()) != paths.via());
-        let wanted = view
-            .packets_to
-            .filter(|_| muxer.with(|it| paths.wants_packets(it)));
-        packets.take_if(|socket| Some(socket.peer) != wanted);
-        if let Some(ip) = wanted.filter(|_| packets.is_none()) {
-            packets = PacketSocket::open(muxer.clone(), handle.traffic(), ip)
-                .await
-                .ok();
-        }
         if !actions.is_empty() {
             tracing::debug!(?peer, ?actions, "changing the paths of a tunnel");
             let requests = handle.ask(move |core| core.paths().apply(peer, actions));
@@ -146,7 +136,12 @@ pub(super) async fn supervise(
                 if let Some(attachment) =
                     muxer.with(|it| paths.on_opened(muxer.now(), it, slot, on))
                 {
-                    spawn(substream::run(muxer.clone(), attachment, socket));
+                    spawn(unordered::run_with(
+                        handle.traffic().clone(),
+                        muxer.clone(),
+                        attachment,
+                        socket,
+                    ));
                 }
             }
             Ok(None) => {

@@ -23,7 +23,7 @@ use opus_swarm::{Clock, Quiet, frames, streams};
 use super::{
     addr::peer_of,
     book::{AddressBook, AddressSource},
-    corrected::{BestListeners, BoundedPunches, BoundedRelay, Corrected, DirectedTests},
+    corrected::{BestListeners, BoundedPunches, BoundedRelay, Corrected, DirectedTests, QuicFirst},
     limits,
     peers::{self, MeshConfig},
     protocols::{
@@ -99,7 +99,7 @@ pub struct Reach {
     pub autonat: Optional<Corrected<DirectedTests>>,
     /// Serves earlier releases, whose clients support only version 2.
     autonat_v2: Optional<autonat::v2::server::Behaviour<opus_core::Rng>>,
-    relay_client: Optional<relay::client::Behaviour>,
+    relay_client: Optional<Corrected<QuicFirst>>,
     /// Enabled while this node is verified as public.
     pub relay_server: Optional<Corrected<BoundedRelay>>,
     dcutr: Optional<Corrected<BoundedPunches>>,
@@ -145,7 +145,7 @@ const DIAL_BACKS_PER_S: usize = 5;
 /// because opening a substream costs three times as much as the heartbeat.
 const DICAST_LINGER: Duration = Duration::from_secs(7);
 
-/// Substreams of a tunnel session: two lanes, and the stripes for datagrams.
+/// Substreams of a tunnel session: two lanes, and the stripes of released nodes.
 const SESSION_SUBSTREAMS: u32 = 50;
 /// Substreams of surveys: one for each overlay.
 const SURVEY_SUBSTREAMS: u32 = 64;
@@ -423,8 +423,8 @@ fn autonat_of(me: PeerId, options: &NetOptions) -> Corrected<DirectedTests> {
 }
 
 /// libp2p's client accepts up to ten circuits at once, but passes on only one in each poll.
-pub(super) fn circuit_client(client: relay::client::Behaviour) -> Quiet<relay::client::Behaviour> {
-    Quiet::with_polls(client, 10)
+pub(super) fn circuit_client(client: relay::client::Behaviour) -> Quiet<Corrected<QuicFirst>> {
+    Quiet::with_polls(Corrected::new(client, QuicFirst::default()), 10)
 }
 
 /// Creates the circuit relay, disabled until this node is verified as public. The rate limits allow

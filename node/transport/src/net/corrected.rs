@@ -19,10 +19,12 @@ use libp2p::{
 
 pub use self::relay::RelayLoad;
 pub(super) use self::{
-    autonat::DirectedTests, dcutr::BoundedPunches, identify::BestListeners, relay::BoundedRelay,
+    autonat::DirectedTests, client::QuicFirst, dcutr::BoundedPunches, identify::BestListeners,
+    relay::BoundedRelay,
 };
 
 mod autonat;
+mod client;
 mod dcutr;
 mod identify;
 mod relay;

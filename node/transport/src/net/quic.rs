@@ -7,12 +7,14 @@
 
 mod address;
 mod congestion;
+mod handle;
 mod listener;
 mod muxer;
 mod paths;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod timed;
 
 use std::{
     collections::BTreeMap,
@@ -33,9 +35,10 @@ use libp2p::{
 };
 
 pub(crate) use self::address::{any_port_for, socket_address};
+pub(crate) use self::handle::QuicHandle;
 use self::listener::QuicListener;
-pub use self::paths::{QuicPath, QuicPaths};
 pub(super) use self::settings::{QuicOptions, QuicSettings};
+pub use self::{handle::Inbox, paths::QuicPaths};
 use super::connections::Dial;
 
 /// With an address as the name, rustls sends none, as libp2p's specification requires.

@@ -85,7 +85,7 @@ impl Security {
 }
 
 /// Whether a connection may carry enough bytes to profit from TLS. Dials from a new port are tests
-/// of reachability, or spares for thin flows.
+/// of reachability.
 fn wants_tls(end: &ConnectedPoint, traffic: &Traffic) -> bool {
     let is_main = !opus_swarm::is_dial_back(end);
     let limit = traffic.meter().rate(Direction::Up);

@@ -40,6 +40,10 @@ impl<S> Metered<S> {
         &self.inner
     }
 
+    pub(super) const fn route(&self) -> Route {
+        self.up.route()
+    }
+
     pub(super) fn new(inner: S, traffic: &Traffic, route: Route, priority: Priority) -> Self {
         Self {
             inner,

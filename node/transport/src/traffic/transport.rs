@@ -33,10 +33,12 @@ use super::{
     ports::{Ports, Pulse},
     stale::{QuicConnections, Tester},
     stream::Metered,
+    timed::ConnectionAccounts,
 };
 use crate::net::{
     expiry::LocalExpiry,
     keep::LIVENESS_PROTOCOL,
+    layers,
     protocols::{DIRECT_PROTOCOL, TUNNEL_PROTOCOL, TUNNEL_PROTOCOL_2, TUNNEL_PROTOCOL_3},
 };
 
@@ -117,8 +119,6 @@ enum StreamKind {
         is_inbound: bool,
     },
     Frames,
-    /// Copies of frames, which only use spare capacity.
-    Copies,
     /// Bytes of local programs that bypass the overlay: tunnels and direct messages.
     Tunnel,
     Fetch,
@@ -155,7 +155,6 @@ impl StreamKind {
         };
         match str::from_utf8(protocol) {
             Ok(frames::PROTOCOL | frames::STRIPE_PROTOCOL) => Self::Frames,
-            Ok(frames::COPY_PROTOCOL) => Self::Copies,
             Ok(TUNNEL_PROTOCOL | TUNNEL_PROTOCOL_2 | TUNNEL_PROTOCOL_3 | DIRECT_PROTOCOL) => {
                 Self::Tunnel
             }
@@ -178,7 +177,7 @@ impl StreamKind {
         match self {
             Self::OwnCircuit if previous > CIRCUIT_CONTROL_MAX => Priority::Local,
             Self::Frames | Self::Tunnel | Self::Fetch => Priority::Local,
-            Self::Copies | Self::Circuit => Priority::Others,
+            Self::Circuit => Priority::Others,
             Self::Negotiating { .. } | Self::Ping | Self::Control | Self::OwnCircuit => {
                 Priority::Control
             }
@@ -191,7 +190,7 @@ impl StreamKind {
             Self::Frames => Priority::Committed,
             Self::Tunnel => Priority::Local,
             Self::Fetch if bytes <= FETCH_REQUEST_MAX => Priority::Local,
-            Self::Copies | Self::Fetch | Self::Circuit => Priority::Others,
+            Self::Fetch | Self::Circuit => Priority::Others,
             Self::OwnCircuit if bytes > CIRCUIT_CONTROL_MAX => Priority::Local,
             Self::Control | Self::OwnCircuit if bytes > HEARTBEAT_MAX => Priority::Control,
             Self::Negotiating { .. } | Self::Ping | Self::Control | Self::OwnCircuit => {
@@ -205,12 +204,9 @@ impl StreamKind {
     fn negotiation_priority(self) -> Priority {
         match self {
             Self::Negotiating { .. } | Self::Ping | Self::Frames => Priority::Heartbeat,
-            Self::Copies
-            | Self::Tunnel
-            | Self::Fetch
-            | Self::Circuit
-            | Self::OwnCircuit
-            | Self::Control => Priority::Control,
+            Self::Tunnel | Self::Fetch | Self::Circuit | Self::OwnCircuit | Self::Control => {
+                Priority::Control
+            }
         }
     }
 }
@@ -387,6 +383,14 @@ impl AsyncWrite for Substream {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        layers::offer(|| {
+            Some(ConnectionAccounts {
+                pulse: self.pulse.clone()?,
+                traffic: self.traffic.clone(),
+                route: self.inner.route(),
+            })
+        });
+
         Pin::new(&mut self.inner).poll_flush(cx)
     }
 

@@ -185,12 +185,12 @@ impl CoreUnderTest {
         while let Some(peer) = self.forward.poll_wake() {
             if peer == NodeId::from_index(2) {
                 // This peer uses parallel streams, as over QUIC.
-                let mut outs = [0; 3].map(|_| BytesMut::new());
+                let mut batches = Vec::new();
                 self.forward
-                    .poll_parallel(self.now, peer, &mut outs, 4 << 10);
-                for out in &outs {
-                    assert_whole_frames(out);
-                    out.hash(&mut self.output_hash);
+                    .poll_parallel(self.now, peer, &mut batches, 4 << 10);
+                for batch in &batches {
+                    assert_whole_frames(&batch.bytes);
+                    batch.bytes.hash(&mut self.output_hash);
                 }
             }
             let mut out = BytesMut::new();

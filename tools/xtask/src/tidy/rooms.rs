@@ -150,7 +150,7 @@ pub(super) const ROOMS: &[Room] = &[
         "apps core features fuzz-targets harness ipc keys tls text"),
     room("opus-plan", "tools/plan", Kind::Plain, "core market model net optimum sim text"),
     room("opus-bench", "tools/bench", Kind::Plain,
-        "core dicast ipc lab model net probe sim stack transport"),
+        "core dicast ipc lab model net netns probe sim stack transport"),
     room("xtask", "tools/xtask", Kind::Plain, ""),
 ];
 

@@ -283,3 +283,56 @@ fn corrected_clock_renumbers_slots_in_both_directions() {
         assert!(known >= 20, "four slots in ten are probed: {known}");
     }
 }
+
+#[test]
+fn dead_link_is_reported_and_trusted_30_s_after_its_repair() {
+    let mut net = monitoring(3);
+    net.lose_if(|now, _, to, _| {
+        to == id(2) && (Time::from_secs(20)..Time::from_secs(40)).contains(&now)
+    });
+    let outage = |net: &Net<Probe>| net.machine(id(0)).estimate(id(2)).unwrap().planned.outage;
+
+    net.run_until(Time::from_secs(60));
+    assert!(outage(&net) > 0.2);
+    net.run_until(Time::from_secs(75));
+    assert!(outage(&net) < 0.01);
+
+    let reports = net
+        .events
+        .iter()
+        .filter(|(_, node, event)| *node == id(0) && matches!(event, Event::Unanswered { .. }));
+    let seconds: Vec<u64> = reports.map(|(at, ..)| at.as_micros() / 1_000_000).collect();
+    assert_eq!(seconds, (22..=40).collect::<Vec<_>>());
+}
+
+#[test]
+fn repairs_of_a_measuring_transport_are_no_outage() {
+    let mut net = monitoring(3);
+    let sample = Some(crate::TransportSample {
+        rtt: Duration::from_millis(20),
+        loss: 0.05,
+    });
+    net.command(
+        id(0),
+        Command::Transport {
+            peer: id(2),
+            sample,
+        },
+    );
+    net.set_fault(|now, _, _, _| {
+        if slot(now) % 20 == 10 {
+            LinkFault::Late(Duration::from_millis(60))
+        } else {
+            LinkFault::Deliver
+        }
+    });
+
+    net.run_for(Duration::from_secs(60));
+    let [measured, probed] =
+        [0, 1].map(|from| net.machine(id(from)).estimate(id(2)).unwrap().planned);
+    assert!(probed.outage > 0.05, "{probed:?}");
+    assert!(
+        measured.outage < 1e-4 && (0.049..0.051).contains(&measured.loss),
+        "{measured:?}"
+    );
+}

@@ -12,7 +12,8 @@ use opus_core::{Rng, Time};
 use opus_transport::net::addr::{Stack, block_of, ip_of, is_global, is_relayed, relay_of};
 use rand::seq::IteratorRandom;
 
-use crate::runtime::{ctx::RuntimeCtx, event_log::Level};
+use super::detours::DetourReservations;
+use crate::runtime::{ctx::RuntimeCtx, event_log::Level, peers::ConnectedPeer};
 
 /// Number of reservations. There are two because a relay can stop at any time.
 const RESERVATIONS: usize = 2;
@@ -21,6 +22,9 @@ const FIRST_WAIT: Duration = Duration::from_secs(3);
 /// The same wait for a node that listens on a public IPv4 address, which will probably be proven
 /// public. Home computers have public IPv6 addresses too, but most routers block inbound dials.
 const FIRST_WAIT_PUBLIC: Duration = Duration::from_secs(60);
+/// Longest wait for a connection over QUIC to a distant relay: two polls.
+const QUIC_WAIT: Duration = Duration::from_millis(1_500);
+
 /// A relay that refused is asked again after this time.
 const REFUSED_FOR: Duration = Duration::from_secs(60);
 /// The relay is chosen at random among this many with the lowest delays. Otherwise all nodes would
@@ -37,6 +41,8 @@ pub(super) struct Circuits {
     /// disconnected relays are removed.
     refused: BTreeMap<PeerId, Time>,
     connected_at: Option<Time>,
+    /// The chosen relay while its reservation waits for QUIC, and the end of that wait.
+    next: Option<(PeerId, Time)>,
 }
 
 /// A connected peer that relays.
@@ -48,6 +54,15 @@ pub(super) struct RelayPeer {
     pub(super) rtt: Duration,
 }
 
+impl RelayPeer {
+    pub(super) fn circuit_address(&self) -> Multiaddr {
+        self.address
+            .clone()
+            .with(Protocol::P2p(self.peer))
+            .with(Protocol::P2pCircuit)
+    }
+}
+
 impl Circuits {
     pub(super) fn new(rng: Rng) -> Self {
         Self {
@@ -55,12 +70,17 @@ impl Circuits {
             held: BTreeMap::new(),
             refused: BTreeMap::new(),
             connected_at: None,
+            next: None,
         }
     }
 
     /// Relays at which this node has a reservation, or has asked for one.
     pub(super) fn relays(&self) -> Vec<PeerId> {
         self.held.keys().copied().collect()
+    }
+
+    pub(super) fn next_relay(&self) -> Option<PeerId> {
+        self.next.map(|(relay, _)| relay)
     }
 
     /// Chooses the relay for a missing reservation. Prefers IPv4, which most peers have, and then
@@ -107,7 +127,14 @@ impl Circuits {
     }
 
     /// Makes a reservation if one is missing.
-    pub(super) fn reserve(&mut self, ctx: &mut RuntimeCtx, now: Time, is_public: Option<bool>) {
+    pub(super) fn reserve(
+        &mut self,
+        ctx: &mut RuntimeCtx,
+        now: Time,
+        is_public: Option<bool>,
+        detours: &mut DetourReservations,
+    ) {
+        let next = self.next.take();
         let Some(since) = self.connected_at else {
             return;
         };
@@ -115,14 +142,39 @@ impl Circuits {
             // A public node needs no relay. Existing reservations only cost an idle connection
             // each.
             Some(true) => return,
-            None if now - since < first_wait(ctx) => return,
+            None if now - since + QUIC_WAIT < first_wait(ctx) => return,
             Some(false) | None => {}
         }
-        let Some(relay) = self.choose(now, &connected_relays(ctx)) else {
+        let relays = connected_relays(ctx);
+        let awaited = next.and_then(|(peer, until)| {
+            Some((
+                relays.iter().find(|relay| relay.peer == peer)?.clone(),
+                until,
+            ))
+        });
+        let Some((relay, until)) =
+            awaited.or_else(|| Some((self.choose(now, &relays)?, now + QUIC_WAIT)))
+        else {
             return;
         };
-        let address = relay.address.with(Protocol::P2p(relay.peer));
-        match ctx.swarm.listen_on(address.with(Protocol::P2pCircuit)) {
+
+        // Circuits stay on the connection of their reservation.
+        let is_early = is_public.is_none() && now - since < first_wait(ctx);
+        if is_early
+            || (now < until
+                && ctx
+                    .peers
+                    .get(&relay.peer)
+                    .is_some_and(ConnectedPeer::lacks_quic))
+        {
+            self.next = Some((relay.peer, until));
+            return;
+        }
+
+        match detours
+            .take(relay.peer)
+            .map_or_else(|| ctx.swarm.listen_on(relay.circuit_address()), Ok)
+        {
             Ok(listener) => {
                 self.held.insert(relay.peer, listener);
             }
@@ -181,10 +233,10 @@ fn first_wait(ctx: &RuntimeCtx) -> Duration {
 }
 
 /// The connected circuit relays that have a public address.
-fn connected_relays(ctx: &RuntimeCtx) -> Vec<RelayPeer> {
+pub(super) fn connected_relays(ctx: &RuntimeCtx) -> Vec<RelayPeer> {
     let prefers_v6 = !super::has_family(ctx, false);
     let book = ctx.book();
-    let relays = ctx.peers.relays();
+    let relays = ctx.nearest_relays().into_iter();
     let relay = |(peer, rtt, dialled): (PeerId, Option<Duration>, Option<Multiaddr>)| {
         let known = dialled.into_iter().chain(book.addresses(&peer));
         let known = known.filter(|address| is_global(address) && !is_relayed(address));

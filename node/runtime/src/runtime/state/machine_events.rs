@@ -77,6 +77,7 @@ impl Core {
             | SiteEvent::Relay(_)
             | SiteEvent::Help(_)
             | SiteEvent::Access(_) => {}
+            SiteEvent::Unreachable(peer) => self.paths().reconnect(peer),
             SiteEvent::Plan(job) => self.ctx.plan(job),
             SiteEvent::Contact(contact) => self.ctx.prepare_dial(&contact),
             SiteEvent::Replicas { .. } => self

@@ -7,7 +7,7 @@ use opus_ipc::message::Check;
 use opus_site::Obstacle;
 use opus_swarm::{meter::Direction, peer_id};
 
-use super::overlays;
+use super::{overlays, paths};
 use crate::{
     runtime::Core,
     service::checks::{bad, good},
@@ -58,8 +58,8 @@ pub(super) fn delivery(core: &Core) -> Check {
         .into_iter()
         .map(|overlay| (overlay, explain_sink(core, overlay)));
     let sources = site.failing_receivers(core.now()).into_iter();
-    let sources =
-        sources.map(|(overlay, failing, all)| (overlay, explain_source(core, failing, all)));
+    let sources = sources
+        .map(|(overlay, failing, all)| (overlay, explain_source(core, overlay, failing, all)));
     let findings = detached.chain(missing).chain(sources).take(APPS_MAX);
     let (causes, fixes): (Vec<String>, Vec<String>) = findings
         .map(|(overlay, (cause, fix))| (format!("{}: {cause}", core.name_of(overlay)), fix))
@@ -84,6 +84,8 @@ fn explain_sink(core: &Core, overlay: OverlayId) -> (String, String) {
             "this node's own line seems too slow, since several parents did no better".to_owned(),
             "stop other downloads, or use a faster line",
         )
+    } else if let Some(path) = paths::explain(core, overlay, parent.as_slice()) {
+        (path, paths::FIX)
     } else if let Some(parent) = starving {
         (
             format!(
@@ -105,7 +107,7 @@ fn explain_sink(core: &Core, overlay: OverlayId) -> (String, String) {
     )
 }
 
-fn explain_source(core: &Core, failing: usize, all: usize) -> (String, String) {
+fn explain_source(core: &Core, overlay: OverlayId, failing: usize, all: usize) -> (String, String) {
     let (reason, fix) = if core.slowed_by() == Some("limits.up") {
         (
             ": the limit limits.up holds the frames back".to_owned(),
@@ -116,6 +118,10 @@ fn explain_source(core: &Core, failing: usize, all: usize) -> (String, String) {
             format!(": this node's own line is full at {}", about_rate(8 * line)),
             "send less, or use a faster line",
         )
+    } else if let Some((_, children)) = core.site().edges(overlay)
+        && let Some(path) = paths::explain(core, overlay, children)
+    {
+        (format!(": {path}"), paths::FIX)
     } else {
         (String::new(), "see `opus-node doctor` at the receivers")
     };

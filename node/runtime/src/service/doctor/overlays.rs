@@ -29,7 +29,10 @@ pub(super) fn check(core: &Core) -> Check {
 pub(super) fn explain(obstacle: Obstacle) -> (String, &'static str) {
     match obstacle {
         Obstacle::RootUnreachable(root) => (
-            format!("the source's node {} cannot be reached", peer_id(&root)),
+            format!(
+                "the source's node {} cannot be reached: it has stopped, or the path is dead",
+                peer_id(&root)
+            ),
             "start that node and its source; if they run, see `opus-node doctor` there",
         ),
         Obstacle::NotAdmitted(root) => (

@@ -22,7 +22,8 @@ pub(super) fn check(paths: &[(NodeId, Via)], behind_full_relay: Option<PeerId>) 
     } else {
         (
             format!("connections to {peer} use a circuit relay, whose limits bound their speed"),
-            "for a direct path, forward the node's port at one of the routers",
+            "for a direct path, forward the node's port at one of the routers; `opus-node peers` \
+             shows whether an existing one is lossy or slow",
         )
     };
     Some(Check {

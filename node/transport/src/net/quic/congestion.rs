@@ -2,7 +2,10 @@
 
 use std::{
     any::Any,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::{Instant, UNIX_EPOCH},
 };
 
@@ -11,12 +14,28 @@ use opus_core::Time;
 use quinn::congestion::{self, ControllerFactory};
 use quinn_proto::RttEstimator;
 
+/// Ethernet, IPv4 and UDP.
+const HEADER_BYTES: u64 = 42;
+
+/// The counter of a connection's acknowledged bytes on the wire, which quinn's statistics lack.
+pub(super) fn acked_bytes(connection: &quinn::Connection) -> Arc<AtomicU64> {
+    let controller = connection
+        .congestion_state()
+        .into_any()
+        .downcast::<RateController>();
+
+    controller
+        .expect("the settings choose this controller")
+        .acked_bytes
+}
+
 #[derive(Debug)]
 pub(super) struct RateControllers;
 
 #[derive(Clone, Debug)]
 struct RateController {
     controller: Controller,
+    acked_bytes: Arc<AtomicU64>,
     created: Instant,
     /// The same moment by the wall clock, so that several nodes on one line drain it together.
     created_at: Time,
@@ -27,6 +46,7 @@ impl ControllerFactory for RateControllers {
         let created_at = Time::ZERO + UNIX_EPOCH.elapsed().unwrap_or_default();
         Box::new(RateController {
             controller: Controller::new(created_at),
+            acked_bytes: Arc::default(),
             created: now,
             created_at,
         })
@@ -41,6 +61,8 @@ impl RateController {
 
 impl congestion::Controller for RateController {
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, _: bool, _: &RttEstimator) {
+        self.acked_bytes.fetch_add(bytes + HEADER_BYTES, Relaxed);
+
         let sent_at = self.time(sent);
         self.controller
             .on_ack(self.time(now), Ack { sent_at, bytes });

@@ -3,6 +3,7 @@
 use std::{
     io,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -13,10 +14,15 @@ use libp2p::{
     core::muxing::{StreamMuxer, StreamMuxerBox, StreamMuxerEvent},
     tls::certificate,
 };
+use opus_congestion::SubstreamPriority;
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use rustls::pki_types::CertificateDer;
 
-use super::paths::{PathListing, QuicPaths};
+use super::{
+    handle::QuicHandle,
+    paths::{PathListing, QuicPaths},
+};
+use crate::net::layers;
 
 /// As in libp2p. It allows three attempts of the first packet.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
@@ -40,11 +46,12 @@ pub(super) async fn establish(
         return Err(io::Error::other("the peer sent no valid certificate"));
     };
 
+    let handle = QuicHandle::new(connection.clone());
     let muxer = QuicMuxer {
-        _listing: paths.list(peer, connection.clone()),
+        _listing: paths.list(peer, Arc::clone(&handle)),
         inbound: accept(connection.clone()),
-        outbound: open(connection.clone()),
-        connection,
+        outbound: open(connection),
+        handle,
     };
     Ok((peer, StreamMuxerBox::new(muxer)))
 }
@@ -64,10 +71,29 @@ fn open(connection: Connection) -> NextStream {
 }
 
 struct QuicMuxer {
-    connection: Connection,
+    handle: Arc<QuicHandle>,
     inbound: NextStream,
     outbound: NextStream,
     _listing: PathListing,
+}
+
+impl QuicMuxer {
+    fn substream(&self, writer: SendStream, reader: RecvStream) -> QuicStream {
+        QuicStream {
+            writer,
+            reader,
+            handle: Arc::clone(&self.handle),
+            priorities: SubstreamPriority::default(),
+            priority: 0,
+        }
+    }
+}
+
+impl Drop for QuicMuxer {
+    /// Handles and substreams in other tasks would keep the connection open.
+    fn drop(&mut self) {
+        self.handle.connection.close(NO_ERROR, &[]);
+    }
 }
 
 impl StreamMuxer for QuicMuxer {
@@ -79,8 +105,8 @@ impl StreamMuxer for QuicMuxer {
         cx: &mut Context<'_>,
     ) -> Poll<Result<QuicStream, ConnectionError>> {
         let halves = ready!(self.inbound.poll_unpin(cx));
-        self.inbound = accept(self.connection.clone());
-        Poll::Ready(halves.map(|(writer, reader)| QuicStream { writer, reader }))
+        self.inbound = accept(self.handle.connection.clone());
+        Poll::Ready(halves.map(|(writer, reader)| self.substream(writer, reader)))
     }
 
     fn poll_outbound(
@@ -88,12 +114,12 @@ impl StreamMuxer for QuicMuxer {
         cx: &mut Context<'_>,
     ) -> Poll<Result<QuicStream, ConnectionError>> {
         let halves = ready!(self.outbound.poll_unpin(cx));
-        self.outbound = open(self.connection.clone());
-        Poll::Ready(halves.map(|(writer, reader)| QuicStream { writer, reader }))
+        self.outbound = open(self.handle.connection.clone());
+        Poll::Ready(halves.map(|(writer, reader)| self.substream(writer, reader)))
     }
 
     fn poll_close(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), ConnectionError>> {
-        self.connection.close(NO_ERROR, &[]);
+        self.handle.connection.close(NO_ERROR, &[]);
         Poll::Ready(Ok(()))
     }
 
@@ -101,7 +127,7 @@ impl StreamMuxer for QuicMuxer {
         self: Pin<&mut Self>,
         _: &mut Context<'_>,
     ) -> Poll<Result<StreamMuxerEvent, ConnectionError>> {
-        // The only event is a change of address, which the settings forbid.
+        // The only event is a change of address, which ends the connection.
         Poll::Pending
     }
 }
@@ -109,6 +135,9 @@ impl StreamMuxer for QuicMuxer {
 struct QuicStream {
     writer: SendStream,
     reader: RecvStream,
+    handle: Arc<QuicHandle>,
+    priorities: SubstreamPriority,
+    priority: i32,
 }
 
 impl AsyncRead for QuicStream {
@@ -127,10 +156,17 @@ impl AsyncWrite for QuicStream {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
+        let now = self.handle.clock.now();
+        let priority = self.priorities.for_write(now, buf.len());
+        if std::mem::replace(&mut self.priority, priority) != priority {
+            self.writer.set_priority(priority)?;
+        }
+
         AsyncWrite::poll_write(Pin::new(&mut self.writer), cx, buf)
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        layers::offer(|| Some(Arc::clone(&self.handle)));
         Poll::Ready(Ok(()))
     }
 

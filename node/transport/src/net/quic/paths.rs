@@ -2,27 +2,27 @@
 
 use std::{
     collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex},
-    time::Duration,
 };
 
 use libp2p::PeerId;
-use opus_congestion::{LossGauge, PacketTotals};
+use opus_congestion::{LossGauge, PacketTotals, PathQuality};
 use opus_core::Time;
 
+use super::{handle::QuicHandle, muxer::NO_ERROR};
 use crate::task::lock;
 
 /// The open QUIC connections. Bounded by the connection limits, and cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct QuicPaths(Arc<Mutex<BTreeMap<PathKey, GaugedConnection>>>);
 
-/// The path towards one peer.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct QuicPath {
-    /// The least round trip so far.
-    pub rtt_min: Duration,
-    /// The share of recent packets that were lost, once enough were sent.
-    pub loss: Option<f64>,
+/// The outgoing bytes of one connection.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PathBytes {
+    pub(crate) sent: u64,
+    pub(crate) lost: u64,
+    pub(crate) acked: u64,
 }
 
 /// Keeps a connection listed until it is dropped.
@@ -39,25 +39,15 @@ struct PathKey {
 
 #[derive(Debug)]
 struct GaugedConnection {
-    connection: quinn::Connection,
+    handle: Arc<QuicHandle>,
+    first_address: SocketAddr,
     loss: LossGauge,
+    bytes: PathBytes,
 }
 
 impl QuicPaths {
-    /// Reads the counters of all connections. Call it about once a second.
-    pub fn sample(&self, now: Time) {
-        for gauged in lock(&self.0).values_mut() {
-            let stats = gauged.connection.stats().path;
-            let totals = PacketTotals {
-                sent: stats.sent_packets,
-                lost: stats.lost_packets,
-            };
-            gauged.loss.update(now, totals);
-        }
-    }
-
-    /// The path of the busiest connection to `peer`.
-    pub fn towards(&self, peer: PeerId) -> Option<QuicPath> {
+    /// The path of the busiest connection to `peer`, as of the last sample.
+    pub fn towards(&self, peer: PeerId) -> Option<PathQuality> {
         let key = |connection| PathKey { peer, connection };
         let all = lock(&self.0);
         let busiest = all
@@ -65,21 +55,64 @@ impl QuicPaths {
             .map(|(_, gauged)| gauged)
             .max_by(|left, right| left.loss.packets().total_cmp(&right.loss.packets()))?;
 
-        Some(QuicPath {
-            rtt_min: busiest.connection.stats().path.min_rtt,
-            loss: busiest.loss.share(),
-        })
+        Some(busiest.handle.quality())
     }
 
-    pub(super) fn list(self, peer: PeerId, connection: quinn::Connection) -> PathListing {
+    /// Reads the counters of all connections, and passes their new bytes to `count`.
+    pub(crate) fn sample(&self, now: Time, mut count: impl FnMut(IpAddr, PathBytes)) {
+        for gauged in lock(&self.0).values_mut() {
+            count(gauged.first_address.ip(), gauged.sample(now));
+
+            // The meter and the operator's lists have judged only the first address. Like a reset
+            // of TCP, this makes the peer dial again at once, and learn its new address.
+            let connection = &gauged.handle.connection;
+            if connection.remote_address() != gauged.first_address {
+                connection.close(NO_ERROR, b"new address");
+            }
+        }
+    }
+
+    pub(super) fn list(self, peer: PeerId, handle: Arc<QuicHandle>) -> PathListing {
         let key = PathKey {
             peer,
-            connection: connection.stable_id(),
+            connection: handle.connection.stable_id(),
         };
-        let loss = LossGauge::default();
+        let gauged = GaugedConnection {
+            first_address: handle.connection.remote_address(),
+            handle,
+            loss: LossGauge::default(),
+            bytes: PathBytes::default(),
+        };
 
-        lock(&self.0).insert(key, GaugedConnection { connection, loss });
+        lock(&self.0).insert(key, gauged);
         PathListing { paths: self, key }
+    }
+}
+
+impl GaugedConnection {
+    fn sample(&mut self, now: Time) -> PathBytes {
+        let stats = self.handle.connection.stats();
+        self.loss.update(
+            now,
+            PacketTotals {
+                sent: stats.path.sent_packets,
+                lost: stats.path.lost_packets,
+            },
+        );
+        *lock(&self.handle.quality) = self.loss.quality(stats.path.min_rtt, stats.path.rtt);
+
+        let total = PathBytes {
+            sent: stats.udp_tx.bytes,
+            lost: stats.path.lost_bytes,
+            acked: self.handle.acked_bytes(),
+        };
+        let before = std::mem::replace(&mut self.bytes, total);
+
+        PathBytes {
+            sent: total.sent.saturating_sub(before.sent),
+            lost: total.lost.saturating_sub(before.lost),
+            acked: total.acked.saturating_sub(before.acked),
+        }
     }
 }
 

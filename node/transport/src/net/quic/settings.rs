@@ -17,6 +17,12 @@ use crate::net::tls::Tls;
 /// Maximum streams per connection, as in yamux. Each circuit takes one.
 const STREAMS_MAX: u32 = 512;
 
+/// Timed streams until the first receiver raises the limit, which costs memory.
+const TIMED_STREAMS_FIRST: u32 = 16;
+
+/// Queued datagrams in each direction. Overflow: the oldest is dropped.
+const DATAGRAM_BYTES_MAX: usize = 256 << 10;
+
 /// Bounds of a substream's receive window: a dozen packets, and 330 Mbit/s at 100 ms.
 const STREAM_WINDOW_MIN: u32 = 16 << 10;
 const STREAM_WINDOW_MAX: u32 = 4 << 20;
@@ -65,8 +71,8 @@ impl QuicSettings {
         server.transport_config(transport);
         server.max_incoming(WAITING_MAX);
         server.incoming_buffer_size_total(WAITING_BYTES_MAX);
-        // The meter and the operator's lists judge a connection by its first address.
-        server.migration(false);
+        // `QuicPaths` then closes the connection, which tells a peer that its address has changed.
+        server.migration(true);
 
         let mut endpoint = EndpointConfig::default();
         endpoint.supported_versions(vec![1]);
@@ -132,8 +138,9 @@ fn transport_config(options: QuicOptions) -> TransportConfig {
         .stream_receive_window(stream_window.into())
         .receive_window(connection_window.into())
         .max_concurrent_bidi_streams(STREAMS_MAX.into())
-        .max_concurrent_uni_streams(VarInt::from_u32(0))
-        .datagram_receive_buffer_size(None)
+        .max_concurrent_uni_streams(TIMED_STREAMS_FIRST.into())
+        .datagram_receive_buffer_size(Some(DATAGRAM_BYTES_MAX))
+        .datagram_send_buffer_size(DATAGRAM_BYTES_MAX)
         .max_idle_timeout(Some(VarInt::from_u32(IDLE_TIMEOUT_MS).into()))
         .keep_alive_interval(Some(KEEP_ALIVE))
         .allow_spin(false);

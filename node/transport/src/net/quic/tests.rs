@@ -1,5 +1,7 @@
 //! Connections on loopback, also with libp2p's transport, which all releases use.
 
+use std::{sync::Arc, time::Duration};
+
 use futures::{AsyncReadExt, AsyncWriteExt, StreamExt, future::poll_fn};
 use libp2p::{
     core::{Endpoint, muxing::StreamMuxerExt},
@@ -8,7 +10,7 @@ use libp2p::{
 use opus_core::Time;
 
 use super::*;
-use crate::net::connections::Connections;
+use crate::net::{connections::Connections, layers};
 
 #[tokio::test]
 async fn exchanges_bytes_with_libp2p_in_both_roles() {
@@ -38,7 +40,7 @@ async fn measures_a_path_while_its_connection_is_open() {
     assert_eq!(dialler.paths.towards(listener.id).unwrap().loss, None);
 
     link.transfer().await;
-    dialler.paths.sample(Time::ZERO);
+    dialler.paths.sample(Time::ZERO, |_, _| ());
     assert!(dialler.paths.towards(listener.id).unwrap().loss.is_some());
     assert_eq!(dialler.paths.towards(PeerId::random()), None);
 
@@ -86,6 +88,78 @@ async fn refuses_a_port_that_is_in_use() {
     let second = ours().transport.listen_on(ListenerId::next(), address);
 
     assert!(matches!(second, Err(TransportError::Other(_))));
+}
+
+#[tokio::test]
+async fn streams_and_datagrams_reach_their_inboxes() {
+    let mut link = connect(&mut ours(), &mut ours(), PortUse::Reuse).await;
+    let (sender, receiver) = (
+        handle_of(&mut link.outbound).await,
+        handle_of(&mut link.inbound).await,
+    );
+    let frames = receiver.arrivals(Inbox::Frames);
+    let tunnel = receiver.arrivals(Inbox::TunnelListener);
+
+    for invalid in [&[][..], &[200, 1], &[Inbox::TunnelDialler as u8, 1]] {
+        sender
+            .connection
+            .send_datagram(invalid.to_vec().into())
+            .unwrap();
+    }
+    assert!(sender.send_datagram(Inbox::TunnelListener, &[7; 100]));
+    assert!(!sender.fits_datagram(&[7; 2_000]));
+
+    let mut stream = sender.open(Inbox::Frames, Duration::from_secs(60));
+    stream.write_all(&[7; 9_000]).await.unwrap();
+    stream.close().await.unwrap();
+
+    for (mut inbox, length) in [(frames, 9_000), (tunnel, 100)] {
+        let mut bytes = Vec::new();
+        inbox
+            .next()
+            .await
+            .unwrap()
+            .read_to_end(&mut bytes)
+            .await
+            .unwrap();
+        assert_eq!(bytes, vec![7; length]);
+    }
+}
+
+#[tokio::test]
+async fn stream_is_reset_at_its_deadline() {
+    let mut link = connect(&mut ours(), &mut ours(), PortUse::Reuse).await;
+    let (sender, receiver) = (
+        handle_of(&mut link.outbound).await,
+        handle_of(&mut link.inbound).await,
+    );
+    let mut frames = receiver.arrivals(Inbox::Frames);
+
+    let mut stream = sender.open(Inbox::Frames, Duration::ZERO);
+    stream.write_all(&[7]).await.unwrap();
+    let mut arrival = frames.next().await.unwrap();
+    stream.write_all(&vec![7; 3 << 20]).await.unwrap();
+    stream.close().await.unwrap();
+
+    let error = arrival.read_to_end(&mut Vec::new()).await.unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
+}
+
+#[tokio::test]
+async fn only_our_transport_has_inboxes() {
+    for (mut peer, has_inboxes) in [(ours(), true), (theirs(), false)] {
+        let mut link = connect(&mut ours(), &mut peer, PortUse::Reuse).await;
+        assert_eq!(
+            handle_of(&mut link.outbound).await.has_inboxes(),
+            has_inboxes
+        );
+    }
+}
+
+async fn handle_of(muxer: &mut StreamMuxerBox) -> Arc<QuicHandle> {
+    let mut substream = poll_fn(|cx| muxer.poll_outbound_unpin(cx)).await.unwrap();
+
+    layers::find(&mut substream).unwrap()
 }
 
 struct Node {

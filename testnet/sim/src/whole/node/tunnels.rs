@@ -242,7 +242,12 @@ impl SessionEnd {
                 }
                 PathAction::Search => ctx.outputs.push_back(Output::Dial(self.peer)),
                 // The driver closes silent connections and punches holes by itself.
-                PathAction::Check | PathAction::Punch | PathAction::Add(_) => {}
+                PathAction::Check
+                | PathAction::Punch(_)
+                | PathAction::Reserve
+                | PathAction::Detour
+                | PathAction::CloseLossy
+                | PathAction::Add(_) => {}
             }
         }
     }

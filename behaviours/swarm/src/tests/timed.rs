@@ -1,4 +1,5 @@
-//! Stripes over QUIC, for frames that may be reordered.
+//! Frames that may be reordered: on timed streams, and on the stripes of released nodes.
+//! `node/tests/channels` covers the real timed streams.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -8,7 +9,8 @@ use libp2p::StreamProtocol;
 use super::{
     hostile::{Accepts, FRAMES, Hostile},
     lab::{Node, Over},
-    toy::Event,
+    plane::TimedPipe,
+    toy::{Command, Event},
 };
 use crate::frames::{self, put_frame};
 
@@ -16,6 +18,22 @@ const STRIPE: StreamProtocol = StreamProtocol::new(frames::STRIPE_PROTOCOL);
 
 fn frames(numbers: std::ops::Range<u64>) -> impl Iterator<Item = Bytes> {
     numbers.map(|number| Bytes::from(number.to_le_bytes().repeat(20)))
+}
+
+async fn pair_with_timed_streams() -> (Node, Node) {
+    let (a, b) = Node::pair(Over::Quic).await;
+    let pipe = TimedPipe(tokio::sync::broadcast::Sender::new(8_192));
+    for node in [&a, &b] {
+        node.plane.state().pipe = Some(pipe.clone());
+    }
+
+    // The pipe keeps nothing for a reader that comes later.
+    a.command(Command::Dial(b.id())).await;
+    b.swarm
+        .until("both ends read", async || pipe.0.receiver_count() >= 2)
+        .await;
+
+    (a, b)
 }
 
 /// The numbers of the received frames, in arrival order.
@@ -30,8 +48,8 @@ fn numbers(node: &Node) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn quic_uses_eight_stripes_and_preserves_ordered_frames() {
-    let (a, b) = Node::connected_pair(Over::Quic).await;
+async fn timed_streams_preserve_the_order_of_other_frames() {
+    let (a, b) = pair_with_timed_streams().await;
     for turn in 0..100 {
         a.plane
             .send_loose(b.id(), frames(turn * 50..turn * 50 + 50));
@@ -46,14 +64,14 @@ async fn quic_uses_eight_stripes_and_preserves_ordered_frames() {
     assert_eq!(ordered, (10_000..15_000).collect::<Vec<u64>>());
     assert_eq!(loose.len(), 5_000);
     assert_eq!(BTreeSet::from_iter(loose), (0..5_000).collect());
-    assert_eq!(a.plane.state().stripes, 8);
+    assert!(a.plane.state().batches > 0);
     assert_eq!(a.plane.state().channels, [(b.id(), true)]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stripes_drain_while_main_substream_is_blocked() {
-    let (a, b) = Node::connected_pair(Over::Quic).await;
-    a.plane.stripes_only.store(true, Relaxed);
+async fn timed_streams_drain_while_main_substream_is_blocked() {
+    let (a, b) = pair_with_timed_streams().await;
+    a.plane.timed_only.store(true, Relaxed);
     // A single wake for many more frames than one fill takes.
     a.plane.send_loose(b.id(), frames(0..500));
     b.until_frames(500).await;
@@ -68,11 +86,11 @@ async fn over_tcp_all_frames_share_one_substream() {
     }
     b.until_frames(100).await;
     assert_eq!(numbers(&b), (0..100).collect::<Vec<u64>>());
-    assert_eq!(a.plane.state().stripes, 0);
+    assert_eq!(a.plane.state().batches, 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn uses_main_substream_if_peer_lacks_stripes() {
+async fn uses_main_substream_if_peer_lacks_timed_streams() {
     let (node, hostile) = Hostile::and_node_over(Over::Quic, FRAMES, Accepts::AndHolds).await;
     let peer = hostile.swarm.id;
     node.until_event(Event::Connected(peer)).await;
@@ -88,7 +106,7 @@ async fn uses_main_substream_if_peer_lacks_stripes() {
         let waited = tokio::time::timeout(Duration::from_secs(30), filled).await;
         assert!(waited.is_ok(), "frame {number} is not sent");
     }
-    assert_eq!(node.plane.state().stripes, 0);
+    assert_eq!(node.plane.state().batches, 0);
     assert_eq!(node.plane.state().channels, [(peer, true)]);
 }
 

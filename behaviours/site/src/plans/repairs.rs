@@ -1,0 +1,120 @@
+//! Accounts for the losses that QUIC repairs by itself, so that a plan adds no path for them.
+
+use opus_model::{Network, flow::Reach, multicast::Sinks, network::Flow};
+
+/// Above this loss, repairs add much delay, and the congestion window begins to shrink.
+const HEAVY_LOSS: f64 = 0.08;
+
+/// The cost of a link with heavy loss, in sends. Any usual detour is cheaper.
+const HEAVY_COST: f64 = 8.0;
+
+/// A repair takes 9/8 of a round trip (RFC 9002, 6.1.2), and the wait for an acknowledgement.
+const REPAIR_ROUND_TRIPS: f64 = 1.125;
+const REPAIR_MARGIN_MS: f64 = 10.0;
+
+/// Further repairs count for nothing, because real losses come in bursts.
+const REPAIRS_MAX: f64 = 3.0;
+
+/// Returns `network` with the loss that remains within the deadline of `flow`.
+pub(super) fn after_repairs(
+    network: &Network,
+    flow: &Sinks<'_>,
+    is_repaired: impl Fn(usize) -> bool,
+) -> Network {
+    let reach_of = |&destination| {
+        Reach::new(
+            network,
+            Flow {
+                source: flow.source,
+                destination,
+                deadline_ms: flow.deadline_ms,
+            },
+        )
+    };
+    let reaches: Vec<Reach<'_>> = flow.sinks.iter().map(reach_of).collect();
+    let mut links = network.links().to_vec();
+
+    for (index, link) in links
+        .iter_mut()
+        .enumerate()
+        .filter(|&(index, _)| is_repaired(index))
+    {
+        if network.miss(index) > HEAVY_LOSS {
+            link.cost = HEAVY_COST;
+            continue;
+        }
+
+        // The link may serve any sink that it can reach in time.
+        let spare_ms = reaches
+            .iter()
+            .filter(|reach| reach.is_useful(index))
+            .map(|reach| {
+                flow.deadline_ms
+                    - reach.since_ms[link.from]
+                    - link.delay_ms
+                    - reach.remaining_ms[link.to]
+            })
+            .reduce(f64::min);
+        let repair_ms = REPAIR_ROUND_TRIPS * 2.0 * link.delay_ms + REPAIR_MARGIN_MS;
+        let repairs = (spare_ms.unwrap_or(0.0) / repair_ms)
+            .floor()
+            .clamp(0.0, REPAIRS_MAX);
+
+        link.loss = link.loss.powf(1.0 + repairs);
+    }
+
+    Network::new(network.nodes(), links, network.groups().to_vec())
+        .expect("the links are still valid")
+}
+
+#[cfg(test)]
+mod tests {
+    use opus_model::{Link, multicast::plan_many, plan::Goal};
+
+    use super::*;
+
+    /// The primary links from node 0 to node 1. Link 0 is direct, and the others lead through node 2.
+    fn primary_links(direct_loss: f64, detour_loss: f64, deadline_ms: f64) -> Vec<usize> {
+        let links = vec![
+            Link {
+                loss: direct_loss,
+                ..Link::new(0, 1, 50.0)
+            },
+            Link {
+                loss: detour_loss,
+                ..Link::new(0, 2, 50.0)
+            },
+            Link::new(2, 1, 5.0),
+        ];
+        let flow = Sinks {
+            source: 0,
+            sinks: &[1],
+            deadline_ms,
+        };
+        let network = after_repairs(&Network::new(3, links, vec![]).unwrap(), &flow, |_| true);
+
+        let planned = plan_many(
+            &network,
+            &flow,
+            Goal {
+                target: 0.999,
+                recovery: false,
+            },
+            &[],
+        );
+        let mut links: Vec<usize> = planned.plan.hot.iter().map(|hot| hot.link).collect();
+        links.sort_unstable();
+        links
+    }
+
+    #[test]
+    fn adds_a_path_only_without_time_for_repairs() {
+        assert_eq!(primary_links(0.05, 0.05, 400.0), [0]);
+        assert_eq!(primary_links(0.05, 0.05, 100.0), [0, 1, 2]);
+    }
+
+    #[test]
+    fn avoids_heavy_loss_despite_time_for_repairs() {
+        assert_eq!(primary_links(0.2, 0.01, 2_000.0), [1, 2]);
+    }
+}

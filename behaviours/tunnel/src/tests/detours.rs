@@ -1,0 +1,113 @@
+//! Detours around a lossy or slow path. The direct round trip takes 80 ms at first.
+
+use super::*;
+use crate::PathOutlook;
+
+const GOOD: PathOutlook = PathOutlook {
+    is_direct_lossy: false,
+    is_relay_lossy: false,
+    relay_rtt: Some(Duration::from_millis(40)),
+};
+const LOSSY: PathOutlook = PathOutlook {
+    is_direct_lossy: true,
+    ..GOOD
+};
+
+#[test]
+fn slow_path_is_left_for_the_best_circuit_until_it_recovers() {
+    let (mut pair, direct, id) = with_neighbours();
+    pair.wire(direct).delay = Duration::from_millis(200);
+
+    let mut ms = pair.until(10, |pair| {
+        pair.ends[1].actions.contains(&PathAction::Reserve)
+    });
+    pair.connect(Carrier::Circuit, 10, 120);
+    pair.connect(Carrier::Circuit, 10, 50);
+    ms += until_via(&mut pair, Via::Relay);
+    assert!(ms < 8_000, "{ms} ms");
+
+    pair.run(100_000);
+    assert!(latency(&mut pair, id) < 60);
+
+    pair.wire(direct).delay = Duration::from_millis(40);
+    assert!((29_000..33_000).contains(&until_via(&mut pair, Via::Direct)));
+}
+
+#[test]
+fn loss_in_either_direction_justifies_a_longer_circuit() {
+    for end in 0..2 {
+        let (mut pair, ..) = with_neighbours();
+        pair.connect(Carrier::Circuit, 10, 80);
+
+        pair.ends[end].paths.set_outlook(LOSSY);
+        assert!(until_via(&mut pair, Via::Relay) < 4_000);
+        pair.run(60_000);
+
+        pair.ends[end].paths.set_outlook(GOOD);
+        assert!(until_via(&mut pair, Via::Direct) >= 29_000);
+    }
+}
+
+#[test]
+fn good_path_and_lossy_line_cause_no_search() {
+    for outlook in [
+        GOOD,
+        PathOutlook {
+            is_relay_lossy: true,
+            ..LOSSY
+        },
+    ] {
+        let (mut pair, ..) = with_neighbours();
+        pair.ends[0].paths.set_outlook(outlook);
+        pair.ends[0].actions.clear();
+
+        pair.run(60_000);
+        assert_eq!(pair.ends[0].actions, []);
+    }
+}
+
+#[test]
+fn vain_searches_back_off_until_the_path_gets_worse() {
+    let (mut pair, direct, _) = with_neighbours();
+    pair.wire(direct).delay = Duration::from_millis(100);
+    pair.connect(Carrier::Circuit, 10, 90);
+
+    pair.run(230_000);
+    pair.ends[0].actions.clear();
+    pair.run(60_000);
+    assert_eq!(pair.ends[0].actions, []);
+    assert_eq!(pair.ends[0].paths.via(), Via::Direct);
+
+    pair.wire(direct).delay = Duration::from_millis(250);
+    assert!(until_via(&mut pair, Via::Relay) < 8_000);
+}
+
+#[test]
+fn lossy_relay_at_either_end_causes_a_search() {
+    for end in 0..2 {
+        let (mut pair, ..) = connected(Carrier::Circuit, 10);
+        pair.ends[1 - end].paths.set_outlook(GOOD);
+        pair.ends[end].paths.set_outlook(PathOutlook {
+            is_relay_lossy: true,
+            ..GOOD
+        });
+
+        pair.run(4_000);
+        assert!(pair.ends[0].actions.contains(&PathAction::Detour));
+        assert!(pair.ends[end].actions.contains(&PathAction::CloseLossy));
+    }
+}
+
+fn with_neighbours() -> (Pair, usize, u32) {
+    let (mut pair, direct, id) = connected(Carrier::Quic, 10);
+    for end in &mut pair.ends {
+        end.paths.set_outlook(GOOD);
+    }
+    pair.run(5_000);
+
+    (pair, direct, id)
+}
+
+fn until_via(pair: &mut Pair, via: Via) -> u128 {
+    pair.until(60, |pair| pair.ends[0].paths.via() == via)
+}
