@@ -23,7 +23,7 @@
 //! takes no time, and samples are one second apart.
 //!
 //! [`relay`] is a separate benchmark that compares forwarding over real connections with other
-//! systems. [`tunnel`] does the same for port forwarding.
+//! systems. [`tunnel`] does the same for port forwarding, and `lossy` for lines that lose packets.
 //!
 //! Source: design page dicast, section 10.
 
@@ -33,6 +33,8 @@ pub mod dicast;
 pub mod drive;
 pub mod figures;
 pub mod gossip;
+#[cfg(target_os = "linux")]
+pub mod lossy;
 pub mod relay;
 pub mod report;
 mod server;

@@ -53,6 +53,9 @@ enum Task {
     Relay(relay::Options),
     /// Compare `forward` with `ssh -L` and rathole on loopback
     Tunnel(TunnelOptions),
+    /// Compare with SRT and TCP on lossy lines; exits with 1 if an aim is missed
+    #[cfg(target_os = "linux")]
+    Lossy(opus_bench::lossy::LossyOptions),
     /// Run a zenoh router for `relay`
     #[cfg(feature = "zenoh")]
     #[command(hide = true)]
@@ -103,6 +106,11 @@ fn main() -> ExitCode {
     let done = match &args.task {
         Some(Task::Relay(options)) => relay::run(options),
         Some(Task::Tunnel(options)) => tunnel::run(options),
+        #[cfg(target_os = "linux")]
+        Some(Task::Lossy(options)) => match opus_bench::lossy::run(options) {
+            Ok(code) => return code,
+            Err(error) => Err(error),
+        },
         #[cfg(feature = "zenoh")]
         Some(Task::ZenohRouter { settings }) => relay::route(settings),
         None => run(&args),

@@ -32,7 +32,12 @@ pub struct TunnelOptions {
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=60))]
     seconds: u64,
     /// Systems to compare with Opus
-    #[arg(long, value_enum, value_delimiter = ',', default_value = "ssh,rathole")]
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        default_value = "ssh,ssh-aes,rathole"
+    )]
     beside: Vec<TunnelSystem>,
 }
 

@@ -1,4 +1,4 @@
-//! Starts both ends of each system's tunnel, with its default cipher and new keys.
+//! Starts both ends of each system's tunnel, with new keys.
 
 use std::{env, ffi::OsStr, fs, path::Path, process::Command, time::Duration};
 
@@ -21,6 +21,8 @@ pub(super) enum TunnelSystem {
     Opus,
     /// OpenSSH's ssh -L
     Ssh,
+    /// The same with its fastest cipher, aes128-gcm
+    SshAes,
     /// rathole with Noise
     Rathole,
 }
@@ -30,6 +32,7 @@ impl TunnelSystem {
         match self {
             Self::Opus => "opus",
             Self::Ssh => "ssh -L",
+            Self::SshAes => "ssh -L with aes128-gcm",
             Self::Rathole => "rathole",
         }
     }
@@ -64,7 +67,8 @@ impl TunnelEnds {
         };
         match system {
             TunnelSystem::Opus => ends.opus(node).await?,
-            TunnelSystem::Ssh => ends.ssh().await?,
+            TunnelSystem::Ssh => ends.ssh("").await?,
+            TunnelSystem::SshAes => ends.ssh("-c aes128-gcm@openssh.com ").await?,
             TunnelSystem::Rathole => ends.rathole().await?,
         }
         retry(|| load::ping(ends.port).context("no answer through the tunnel")).await?;
@@ -93,7 +97,7 @@ impl TunnelEnds {
         self.spawn(node, &forward)?.answers(port, START_LIMIT).await
     }
 
-    async fn ssh(&mut self) -> anyhow::Result<()> {
+    async fn ssh(&mut self, options: &str) -> anyhow::Result<()> {
         let Self {
             port, link, target, ..
         } = *self;
@@ -118,7 +122,7 @@ impl TunnelEnds {
             .answers(link, START_LIMIT)
             .await?;
         let client = format!(
-            "-F none -i key -o BatchMode=yes -o StrictHostKeyChecking=no \
+            "{options}-F none -i key -o BatchMode=yes -o StrictHostKeyChecking=no \
              -o UserKnownHostsFile=/dev/null -N -L {port}:127.0.0.1:{target} -p {link} 127.0.0.1"
         );
         self.spawn("ssh", &client)?.answers(port, START_LIMIT).await
