@@ -47,7 +47,7 @@ pub enum FaultKind {
 }
 
 /// One entry of a schedule. Its nodes have no other fault meanwhile, except in a split or while
-/// a line shrinks or a member is faulty.
+/// a line shrinks, a path is bad or a member is faulty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
     /// Position in the drawn schedule, from 1. Shrinking does not change it.
@@ -56,7 +56,7 @@ pub struct Fault {
     pub at: Duration,
     /// Duration. Each fault ends before the calm.
     pub lasts: Duration,
-    /// The affected nodes. Only restarts and cuts have more than one.
+    /// The affected nodes. Only restarts, cuts and bad paths have more than one.
     pub nodes: Vec<usize>,
     /// The effect on these nodes.
     pub what: Disturbance,
@@ -81,6 +81,11 @@ pub enum Disturbance {
     /// The node's line loses packets in both directions.
     Loss {
         /// Fraction lost.
+        percent: u8,
+    },
+    /// The path between two nodes loses packets in both directions. All other paths work.
+    BadPath {
+        /// Fraction lost; 100 for a dead path.
         percent: u8,
     },
     /// The node's clock jumps forward by the fault's duration, and drifts from then on.
@@ -228,6 +233,28 @@ pub(crate) fn draw_shrinks(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
     draw_additional(plan, nodes, rng, |rng| Disturbance::Shrink {
         kbit_per_s: rng.random_range(300..=2_000),
     })
+}
+
+/// In half of the plans with faults, draws a bad path between a sender and one of its receivers.
+pub(crate) fn draw_bad_path(plan: &Plan, rng: &mut Rng) -> Option<Fault> {
+    let stream = plan.streams.choose(rng)?;
+    let sender = *stream.senders.choose(rng)?;
+    let receiver = *stream.receivers.choose(rng)?;
+    if plan.schedule.is_empty() || sender == receiver || rng.random() {
+        return None;
+    }
+
+    let effect = |rng: &mut Rng| Disturbance::BadPath {
+        percent: if rng.random() {
+            100
+        } else {
+            rng.random_range(5..=30)
+        },
+    };
+    let mut fault = draw_additional(plan, vec![sender], rng, effect).pop()?;
+    fault.nodes.push(receiver);
+
+    Some(fault)
 }
 
 /// Draws a fifth of the nodes as faulty members.

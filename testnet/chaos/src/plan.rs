@@ -6,7 +6,8 @@ use opus_core::{Rng, Seed};
 use rand::{RngExt, seq::IndexedRandom};
 
 use crate::fault::{
-    Disturbance, Fault, FaultKind, Shutdown, draw_faulty, draw_schedule, draw_shrinks,
+    Disturbance, Fault, FaultKind, Shutdown, draw_bad_path, draw_faulty, draw_schedule,
+    draw_shrinks,
 };
 
 /// The default of `limits.up`.
@@ -152,6 +153,8 @@ impl Plan {
         plan.schedule = draw_schedule(&plan, rng);
         let shrinks = draw_shrinks(&plan, &mut rng_for("chaos lines"));
         plan.schedule.extend(shrinks);
+        plan.schedule
+            .extend(draw_bad_path(&plan, &mut rng_for("chaos paths")));
         plan
     }
 

@@ -195,6 +195,18 @@ fn lost_datagrams_delay_no_others() {
 
 #[test]
 #[ignore = "needs routers; measures time"]
+fn lossy_stream_is_as_complete_as_with_srt() {
+    passes("lossy-stream");
+}
+
+#[test]
+#[ignore = "needs routers; measures time"]
+fn homes_bypass_bad_paths_and_return() {
+    passes("detour-homes");
+}
+
+#[test]
+#[ignore = "needs routers; measures time"]
 fn default_settings_carry_twenty_homes() {
     passes("town-small");
 }

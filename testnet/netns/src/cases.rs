@@ -7,6 +7,7 @@ use crate::Bed;
 mod chaos;
 pub(crate) mod conference;
 mod cost;
+mod detours;
 mod fairness;
 mod frames;
 mod groups;
@@ -14,6 +15,8 @@ mod hosting;
 mod lending;
 mod limits;
 mod lines;
+mod lossy;
+mod neighbour;
 mod network;
 mod rates;
 mod reach;
@@ -124,6 +127,22 @@ cases! {
         "the same through a relay";
     "datagrams", 1, fairness::datagrams,
         "with 2 % loss, at most 5 points more datagrams are lost or late than with plain UDP";
+    "datagrams-relayed", 1, fairness::datagrams_relayed,
+        "the same through a relay";
+    "lossy-stream", 1, lossy::stream,
+        "with up to 5 % loss, a stream is as complete as SRT's, sooner, and in 1.15 times its bytes";
+    "lossy-download", 10, lossy::download,
+        "with up to 5 % loss, `forward` carries 0.8 times as much as TCP with BBR";
+    "lossy-named", 40, lossy::named,
+        "the check `delivery` names a lossy path at both ends";
+    "detour-homes", 90, detours::homes,
+        "streams and connections between homes bypass dead, lossy and slow paths, and return";
+    "detour-public", 90, detours::public,
+        "the same between public nodes";
+    "stream-new-address", 5, detours::new_address,
+        "a stream between homes resumes after either router's new address";
+    "neighbour", 30, neighbour::neighbour,
+        "a TCP upload keeps a quarter of a line that the owner fills towards 1 or 12 peers";
     "relay-limit", 1, fairness::relay_limit,
         "a relay keeps to `limits.up`, divides it between two circuits, and lets a third echo";
     "soak", 10, soak::soak,
@@ -231,6 +250,8 @@ cases! {
         "released and new nodes form one network and carry each other's frames";
     "released-ends", 10, released::tunnel_ends,
         "all released versions and this one reach each other's servers";
+    "released-punch", 60, released::punch,
+        "all released versions punch holes to this one over QUIC";
     "released-relay", 10, released::tunnel_relay,
         "a download of 10 MB between new nodes outlasts the circuits of released relays";
     "released-server", 60, town::released_server,

@@ -1,9 +1,15 @@
 //! Faults of lines, as rules of the provider and of the site's router.
 
+use std::time::Duration;
+
 use crate::{
     Internet, Space,
     internet::{MTU, Site},
+    line,
 };
+
+/// The usual queue of a modem.
+const QUEUE_MS: u32 = 100;
 
 /// Fault of a site's line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,6 +18,8 @@ pub enum Fault {
     Cut,
     /// Percentage of packets that are lost, in each direction.
     Loss(u8),
+    /// The same, but five packets in a row at regular intervals.
+    Bursts(u8),
     /// UDP is blocked.
     NoUdp,
     /// TCP is blocked.
@@ -29,9 +37,17 @@ impl Internet {
     /// Adds a fault to the line of a public host, a home or a carrier.
     pub fn fault(&self, site: &str, fault: Fault) -> anyhow::Result<()> {
         let found = self.site(site)?;
+        if let Fault::Loss(_) | Fault::Bursts(_) = fault {
+            self.send_single_packets()?;
+        }
+
         let rule = match fault {
             Fault::Cut => "drop".to_owned(),
             Fault::Loss(percent) => format!("numgen random mod 100 < {percent} drop"),
+            Fault::Bursts(percent) => format!(
+                "numgen inc mod {} < 5 drop",
+                500 / u16::from(percent.max(1))
+            ),
             Fault::NoUdp => "meta l4proto udp drop".to_owned(),
             Fault::NoTcp => "meta l4proto tcp drop".to_owned(),
             Fault::NoV6 => "meta nfproto ipv6 drop".to_owned(),
@@ -56,12 +72,23 @@ impl Internet {
     /// removes them.
     pub fn set_upload(&self, site: &str, kbit_per_s: Option<u32>) -> anyhow::Result<()> {
         let found = self.site(site)?;
-        set_rate(&found.space, found.interface, kbit_per_s)
+        set_rate(&found.space, found.interface, kbit_per_s, QUEUE_MS)
+    }
+
+    /// The same with another queue.
+    pub(crate) fn set_upload_queue(
+        &self,
+        site: &str,
+        kbit_per_s: u32,
+        queue_ms: u32,
+    ) -> anyhow::Result<()> {
+        let found = self.site(site)?;
+        set_rate(&found.space, found.interface, Some(kbit_per_s), queue_ms)
     }
 
     /// The same for the download.
     pub(crate) fn set_download(&self, site: &str, kbit_per_s: u32) -> anyhow::Result<()> {
-        set_rate(&self.site(site)?.provider, site, Some(kbit_per_s))
+        set_rate(&self.site(site)?.provider, site, Some(kbit_per_s), QUEUE_MS)
     }
 
     /// Ends all faults of a line.
@@ -81,6 +108,13 @@ impl Internet {
         side: &[&str],
         [outgoing, incoming]: [u8; 2],
     ) -> anyhow::Result<()> {
+        if [outgoing, incoming]
+            .iter()
+            .any(|percent| (1..100).contains(percent))
+        {
+            self.send_single_packets()?;
+        }
+
         let side = format!("{{ \"{}\" }}", side.join("\", \""));
         self.core.nft(&format!(
             "table inet separation_{number} {{
@@ -93,6 +127,55 @@ impl Internet {
         ))
     }
 
+    /// Like [`Self::separate`], for only the path between two sites.
+    pub(crate) fn spoil_path(
+        &self,
+        number: usize,
+        [one, other]: [&str; 2],
+        percent: u8,
+    ) -> anyhow::Result<()> {
+        self.send_single_packets()?;
+
+        let ends = format!("{{ \"{one}\", \"{other}\" }}");
+        self.core.nft(&format!(
+            "table inet separation_{number} {{
+                chain between {{
+                    type filter hook forward priority 0
+                    iifname {ends} oifname {ends} numgen random mod 100 offset 1 <= {percent} drop
+                }}
+            }}"
+        ))
+    }
+
+    /// Delays the packets between two hosts in each direction. Works once in a case.
+    pub(crate) fn slow_path(&self, [one, other]: [&str; 2], delay: Duration) -> anyhow::Result<()> {
+        let (one, other) = (self.address(one, true)?, self.address(other, true)?);
+        line::connect((&self.core, "slow-in"), (&self.core, "slow-out"), delay)?;
+        for interface in ["all", "slow-out"] {
+            self.core
+                .set(&format!("ipv4/conf/{interface}/rp_filter"), "0")?;
+        }
+
+        self.core.ip(&format!(
+            "link set slow-in up
+            link set slow-out up
+            route add default dev slow-in table 7
+            rule add iif slow-out lookup main pref 10
+            rule add from {one} to {other} lookup 7 pref 20
+            rule add from {other} to {one} lookup 7 pref 20"
+        ))
+    }
+
+    pub(crate) fn end_slow_path(&self) -> anyhow::Result<()> {
+        self.core.ip("route flush table 7")
+    }
+
+    /// With segmentation offload, a rule drops whole batches: far fewer events than a real line has.
+    fn send_single_packets(&self) -> anyhow::Result<()> {
+        self.hosts()
+            .try_for_each(|host| self.host(host)?.ip("link set eth0 gso_max_segs 1"))
+    }
+
     /// Ends the separation with this number, if there is one.
     pub(crate) fn reunite(&self, number: usize) -> anyhow::Result<()> {
         let table = format!("table inet separation_{number}");
@@ -100,9 +183,14 @@ impl Internet {
     }
 }
 
-fn set_rate(space: &Space, interface: &str, kbit_per_s: Option<u32>) -> anyhow::Result<()> {
+fn set_rate(
+    space: &Space,
+    interface: &str,
+    kbit_per_s: Option<u32>,
+    queue_ms: u32,
+) -> anyhow::Result<()> {
     let queue = kbit_per_s.map_or("pfifo".to_owned(), |rate| {
-        format!("tbf rate {rate}kbit burst 32k latency 100ms")
+        format!("tbf rate {rate}kbit burst 32k latency {queue_ms}ms")
     });
     let line = format!("qdisc replace dev {interface} root {queue}");
     crate::space::feed(space.command("tc").args(["-batch", "-"]), &line)

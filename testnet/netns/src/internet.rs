@@ -218,6 +218,14 @@ impl Internet {
         Ok(&host.with_context(|| format!("no host {name}"))?.space)
     }
 
+    /// Makes the new TCP connections of a public host use BBR.
+    pub(crate) fn use_bbr(&self, host: &str) -> anyhow::Result<()> {
+        let via = self.site_of(host)?.block.v4(1);
+
+        self.host(host)?
+            .ip(&format!("route change default via {via} congctl bbr"))
+    }
+
     /// Whether the host has IPv4.
     pub(crate) fn has_v4(&self, host: &str) -> anyhow::Result<bool> {
         Ok(self.site_of(host)?.line.v4)
@@ -255,7 +263,7 @@ impl Internet {
             .get_mut(home)
             .with_context(|| format!("no site {home}"))?;
         ensure!(
-            site.line == Line::V4,
+            !site.line.v6,
             "only homes with IPv4 alone get another address"
         );
         let old = site.block;
@@ -384,9 +392,10 @@ fn cable(a: (&Space, &str), b: (&Space, &str)) -> anyhow::Result<()> {
     ))
 }
 
+/// Most systems use CUBIC. BBR on the machine of the tests would hide the effects of loss.
 fn route(space: &Space, v4: Option<String>, v6: Option<String>) -> anyhow::Result<()> {
     for via in v4.into_iter().chain(v6) {
-        space.ip(&format!("route add default via {via}"))?;
+        space.ip(&format!("route add default via {via} congctl cubic"))?;
     }
     Ok(())
 }

@@ -13,6 +13,7 @@
 #![cfg(target_os = "linux")]
 
 mod bed;
+mod bridge;
 mod cases;
 mod faults;
 mod files;

@@ -15,7 +15,7 @@ use opus_harness::{noise, poll_for, scaled};
 use opus_ipc::tunnel::Transport;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
-    net::{TcpListener, TcpStream, UdpSocket},
+    net::{TcpListener, TcpSocket, TcpStream, UdpSocket},
     sync::Semaphore,
     time::{Instant, timeout},
 };
@@ -88,6 +88,21 @@ impl Bed {
     ) -> anyhow::Result<CheckedStream> {
         let mut stream = self.connect(host, port)?;
         stream.write_u64(bytes as u64).await?;
+        Ok(CheckedStream::new(stream))
+    }
+
+    /// Starts an endless download by plain TCP, from the server on a public host.
+    pub(crate) async fn plain_download(
+        &self,
+        host: &str,
+        server: &str,
+    ) -> anyhow::Result<CheckedStream> {
+        let socket = self.net.host(host)?.enter(TcpSocket::new_v4)??;
+        let mut stream = socket
+            .connect((self.net.address(server, true)?, SERVER_PORT).into())
+            .await?;
+        stream.write_u64(ENDLESS as u64).await?;
+
         Ok(CheckedStream::new(stream))
     }
 

@@ -64,6 +64,16 @@ impl Bed {
         })
     }
 
+    /// The bytes that a host has sent, also without a node.
+    pub(crate) fn sent_by(&self, host: &str) -> anyhow::Result<u64> {
+        let interfaces = self
+            .net
+            .host(host)?
+            .enter(|| fs::read_to_string("/proc/thread-self/net/dev"))??;
+
+        Ok(bytes_of(&interfaces, 8))
+    }
+
     /// Makes the node of `host` yield the processor to the other nodes.
     pub(crate) fn lower_priority(&self, host: &str) -> anyhow::Result<()> {
         for thread in fs::read_dir(format!("/proc/{}/task", self.process_id(host)?))? {

@@ -145,7 +145,13 @@ impl Testbed for LabTestbed {
                 self.cut(fault, nodes, &others)?;
             }
             Disturbance::OneWayCut { can_send: true } => self.cut(fault, &others, nodes)?,
-            Disturbance::Loss { percent } => {
+            Disturbance::BadPath { percent: 100 } => self.cut(fault, &nodes[..1], &nodes[1..])?,
+            Disturbance::Loss { percent } | Disturbance::BadPath { percent } => {
+                let (nodes, others) = if nodes.len() == 1 {
+                    (&nodes[..], &others[..])
+                } else {
+                    nodes.split_at(1)
+                };
                 let rate = f64::from(percent) / 100.0;
                 let shape = Shape {
                     conditions: Conditions {
@@ -155,7 +161,7 @@ impl Testbed for LabTestbed {
                     delay: Duration::ZERO,
                     both_ways: true,
                 };
-                let shape = self.lab.wires().network().shape(nodes, &others, shape)?;
+                let shape = self.lab.wires().network().shape(nodes, others, shape)?;
                 self.losses.insert(fault.number, shape);
             }
             Disturbance::Shrink { kbit_per_s } => {

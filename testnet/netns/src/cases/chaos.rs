@@ -119,6 +119,9 @@ impl Testbed for Namespaces<'_> {
             Disturbance::OneWayCut { can_send: false } => (None, [100, 0]),
             Disturbance::Loss { percent } => (None, [percent, percent]),
             Disturbance::Shrink { kbit_per_s } => return net.set_upload(side[0], Some(kbit_per_s)),
+            Disturbance::BadPath { percent } => {
+                return net.spoil_path(fault.number, [side[0], side[1]], percent);
+            }
             Disturbance::Renumber => return net.renumber(side[0]),
             Disturbance::Skew { .. }
             | Disturbance::Leave(_)

@@ -120,21 +120,42 @@ pub(super) async fn relay_limit(bed: &mut Bed, _: Duration) -> anyhow::Result<Du
 
 /// Compares `forward` with plain UDP on the same lossy line. Returns the median round trip.
 pub(super) async fn datagrams(bed: &mut Bed, _: Duration) -> anyhow::Result<Duration> {
-    distant_homes(bed, SamePort, Duration::from_millis(40)).await?;
+    compare_datagrams(bed, SamePort, "direct", 0).await
+}
+
+/// A circuit is one ordered stream, so its datagrams wait for each repair.
+pub(super) async fn datagrams_relayed(bed: &mut Bed, _: Duration) -> anyhow::Result<Duration> {
+    compare_datagrams(bed, RandomPort, "relay", 180).await
+}
+
+async fn compare_datagrams(
+    bed: &mut Bed,
+    nat: Nat,
+    via: &str,
+    known_max: u64,
+) -> anyhow::Result<Duration> {
+    distant_homes(bed, nat, Duration::from_millis(40)).await?;
     bed.echo_server("p1")?;
-    let _open = bed.forward_via("b1", "direct").await?;
+    let _open = bed.forward_via("b1", via).await?;
     bed.net.fault("b", Fault::Loss(2))?;
     let (plain, mut forwarded) = tokio::try_join!(
         timely_round_trips(bed, bed.net.address("p1", true)?, SERVER_PORT),
         timely_round_trips(bed, Ipv4Addr::LOCALHOST.into(), FORWARD_PORT),
     )?;
+    let excess = plain
+        .len()
+        .saturating_sub(forwarded.len() + DATAGRAMS as usize / 20);
     let [plain, missed] = [plain.len(), forwarded.len()]
         .map(|timely| 100.0 - 100.0 * timely as f64 / f64::from(DATAGRAMS));
     bed.note(format!(
         "{missed:.1} % lost or late, plain UDP {plain:.1} %"
     ));
-    let is_close = missed <= plain + 5.0;
-    ensure!(is_close && !forwarded.is_empty(), "datagrams are held up");
+    bed.known(
+        "datagrams that are held up, beyond 5 %",
+        excess as u64,
+        known_max,
+    )?;
+    ensure!(!forwarded.is_empty(), "no datagram arrives");
     forwarded.sort();
     Ok(forwarded[forwarded.len() / 2])
 }

@@ -3,7 +3,7 @@
 use std::{fs, path::PathBuf, time::Duration};
 
 use anyhow::Context;
-use opus_harness::{Release, scaled};
+use opus_harness::{Release, poll_for, scaled};
 use opus_ipc::message::DicastShow;
 use tokio::time::{Instant, sleep};
 
@@ -134,6 +134,57 @@ pub(super) async fn tunnel_relay(bed: &mut Bed, _: Duration) -> anyhow::Result<D
     download.close().await?;
     bed.ensure_no_ban()?;
     Ok(pause)
+}
+
+/// Only UDP passes between the homes. Returns the longest time until a pair has exchanged a file and
+/// has a direct connection. The receiver dials, so each release punches in both roles.
+pub(super) async fn punch(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
+    bed.net.core.nft(
+        "table inet apart {
+            chain homes {
+                type filter hook forward priority 0
+                iifname != \"p*\" oifname != \"p*\" meta l4proto tcp drop
+            }
+        }",
+    )?;
+    let releases = [
+        ("c1", unpack(Release::THIRD)?),
+        ("d1", unpack(Release::SECOND)?),
+        ("e1", unpack(Release::FIRST)?),
+    ];
+    let homes = ["a", "b", "c", "d", "e"].map(|name| Home::new(name, SamePort, 1));
+    bed.start_homes(&homes, |host| {
+        let release = releases.iter().find(|(at, _)| *at == host);
+        Start {
+            program: release.map(|(_, program)| program.clone()),
+            ..Start::from(&RELAYS)
+        }
+    })
+    .await?;
+    bed.deploy("p1").await?;
+
+    let mut slowest = Duration::ZERO;
+    for (released, _) in releases {
+        for (from, to) in [("a1", released), (released, "b1")] {
+            let begun = Instant::now();
+            bed.send(from, &[to], MB, limit).await?;
+
+            let address = format!("{}/udp/", bed.net.address(from, true)?);
+            let direct = poll_for(scaled(limit), async || {
+                bed.opus(to, "peers --json --socket socket")
+                    .await
+                    .ok()?
+                    .find(&address)
+            });
+            direct
+                .await
+                .with_context(|| format!("{to} has no direct connection to {from}"))?;
+            slowest = slowest.max(begun.elapsed());
+        }
+    }
+
+    bed.ensure_no_ban()?;
+    Ok(slowest)
 }
 
 /// Unpacks a released node, and returns its path.

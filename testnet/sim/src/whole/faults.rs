@@ -63,18 +63,15 @@ impl ActiveFaults {
                 self.cuts
                     .insert(fault.number, cut.expect("few cuts overlap"));
             }
-            Disturbance::Loss { percent } => {
-                let mut shape = Shape {
-                    conditions: network.driver.network().conditions_of(node, others[0]),
-                    both_ways: true,
-                    ..Shape::default()
-                };
-                let rate = f64::from(percent) / 100.0;
-                shape.conditions.loss = Loss::Bernoulli { rate };
-                let shape = network.driver.shape(&fault.nodes, &others, shape);
-                let shape = shape.expect("few losses overlap");
-                self.losses.insert(fault.number, (node, shape));
+            Disturbance::BadPath { percent: 100 } => {
+                let cut = network.driver.cut(&[node], &fault.nodes[1..]);
+                self.cuts
+                    .insert(fault.number, cut.expect("few cuts overlap"));
             }
+            Disturbance::BadPath { percent } => {
+                self.lose(fault, &fault.nodes[1..], percent, network)
+            }
+            Disturbance::Loss { percent } => self.lose(fault, &others, percent, network),
             Disturbance::Shrink { kbit_per_s } => {
                 self.shrinks
                     .insert(fault.number, network.shrink(node, kbit_per_s));
@@ -133,11 +130,37 @@ impl ActiveFaults {
             | Disturbance::Cut
             | Disturbance::OneWayCut { .. }
             | Disturbance::Loss { .. }
+            | Disturbance::BadPath { .. }
             | Disturbance::Shrink { .. }
             | Disturbance::Skew { .. }
             | Disturbance::Renumber
             | Disturbance::Deploy(_) => {}
         }
+    }
+
+    /// Loses packets between the fault's first node and `others`.
+    fn lose(
+        &mut self,
+        fault: &Fault,
+        others: &[usize],
+        percent: u8,
+        network: &mut WholeNetwork<'_>,
+    ) {
+        let node = fault.nodes[0];
+        let mut shape = Shape {
+            conditions: network.driver.network().conditions_of(node, others[0]),
+            both_ways: true,
+            ..Shape::default()
+        };
+        shape.conditions.loss = Loss::Bernoulli {
+            rate: f64::from(percent) / 100.0,
+        };
+
+        let shape = network
+            .driver
+            .shape(&[node], others, shape)
+            .expect("few losses overlap");
+        self.losses.insert(fault.number, (node, shape));
     }
 
     /// Ends the processes of the nodes that have drained.
