@@ -28,7 +28,7 @@ use self::{
     pace::Pace,
     recent::RecentFrames,
     reorder::{Arrival, OrderedFrame, Released, ReorderBuffer},
-    served::ServedChildren,
+    served::{DeclinedPlan, ServedChildren},
     source::TimedSource,
 };
 use crate::{
@@ -63,6 +63,7 @@ pub(crate) struct Timed {
     eager: Option<EagerPeers>,
     /// Children that receive their frames through a plan.
     served: ServedChildren,
+    declined: DeclinedPlan,
     /// Frames for new neighbours.
     recent: RecentFrames,
     /// Frames for late and returning sinks, if the policy keeps any.
@@ -94,6 +95,7 @@ impl Timed {
             route: None,
             eager,
             served: ServedChildren::default(),
+            declined: DeclinedPlan::default(),
             recent: RecentFrames::default(),
             history: None,
             resumed: Vec::new(),
@@ -194,6 +196,7 @@ impl Timed {
         } else if let Some(route) = &mut self.route {
             route.acknowledge(ctx, &copy);
         }
+        self.review_need(ctx, header.epoch, targets, sinks);
         ctx.arm_tick();
         self.watch_pace(ctx);
         let age = self.deadline.saturating_sub(item.expires - ctx.now);
@@ -254,9 +257,7 @@ impl Timed {
         for &target in targets {
             let eager = self.eager.as_ref();
             let is_pruned = eager.is_some_and(|eager| eager.is_pruned_by(ctx.now, target));
-            let is_served = self.served.has(ctx.now, target, copy.epoch)
-// A path through other nodes may lead through a forger.
-&& (!ctx.policy.is_signed || self.route.as_ref().is_some_and(|it| it.is_outbound(target)));
+            let is_served = self.is_served(ctx, target, copy.epoch);
             if Some(target) == copy.from || is_served || is_pruned {
                 continue;
             }
@@ -277,6 +278,17 @@ impl Timed {
             self.stats.copies += 1;
             ctx.peers.wake(target);
         }
+    }
+
+    fn is_served(&self, ctx: &Ctx<'_>, child: PeerIndex, epoch: u16) -> bool {
+        // A path through other nodes may lead through a forger.
+        let is_next_hop = || {
+            self.route
+                .as_ref()
+                .is_some_and(|route| route.is_outbound(child))
+        };
+
+        self.served.has(ctx.now, child, epoch) && (!ctx.policy.is_signed || is_next_hop())
     }
 
     /// Passes a first copy to the sinks, through the reorder buffer.

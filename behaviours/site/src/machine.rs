@@ -261,7 +261,7 @@ impl Site {
             } => self.plans().on_enlisted(from, overlay, place, mates),
             Message::Links { states, repaired } => {
                 self.plans()
-                    .on_links(now, from, &states, repaired.unwrap_or(0))
+                    .on_links(now, from, &states, repaired.unwrap_or(0));
             }
             Message::Install { part } => self.plans().on_install(now, from, part),
             Message::Installed { flow, epoch } => self.plans().on_installed(from, flow, epoch),

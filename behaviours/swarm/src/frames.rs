@@ -194,10 +194,10 @@ impl<P: Plane> Behaviour<P> {
         }
     }
 
-    fn on_handler_event(&mut self, node: NodeId, id: ConnectionId, event: FromHandler) {
-        match event {
+    fn on_handler_event(&mut self, node: NodeId, id: ConnectionId, event: &FromHandler) {
+        match *event {
             FromHandler::Violated(what) => {
-                self.events.push_back(Event::Violated { peer: node, what })
+                self.events.push_back(Event::Violated { peer: node, what });
             }
             FromHandler::Broken { breaks, gone } => {
                 if let Some(peer) = self.peers.get_mut(&node) {
@@ -259,7 +259,7 @@ impl<P: Plane> NetworkBehaviour for Behaviour<P> {
             return;
         };
         match event {
-            Either::Left(event) => self.on_handler_event(node, id, event),
+            Either::Left(event) => self.on_handler_event(node, id, &event),
             Either::Right(never) => match never {},
         }
     }

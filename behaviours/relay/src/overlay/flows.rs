@@ -32,7 +32,10 @@ impl Flow {
     /// Attaches a local sink. It receives nothing before [`Self::distribute`].
     pub(super) fn add_sink(&mut self, ctx: &mut Ctx<'_>, sink: &mut LocalSink) {
         match self {
-            Self::Timed(flow) => flow.add_sink(ctx, sink),
+            Self::Timed(flow) => {
+                flow.resume_tree(ctx);
+                flow.add_sink(ctx, sink);
+            }
             Self::Complete(flow) => flow.add_sink(ctx, sink),
         }
     }

@@ -54,6 +54,7 @@ impl OpenOverlay {
             for (number, flow) in of.iter_mut().flat_map(|of| of.flows.iter_mut().enumerate()) {
                 if let Some(Flow::Timed(flow)) = flow {
                     flow.retain_served(&self.children);
+                    flow.resume_tree(ctx);
                     let is_planned = flow.route.is_some();
                     planned.extend(is_planned.then_some((stream, number)));
                 }

@@ -25,10 +25,11 @@ use crate::{
     sink::LocalSink,
 };
 
-/// Values of `Digest::requested_start` that encode a graft, a prune and a fetch.
+/// Values of `Digest::requested_start` that encode a graft, a prune, a fetch and a declined plan.
 const GRAFT: u64 = 1;
 const PRUNE: u64 = 2;
 const FETCH: u64 = 3;
+const DECLINE: u64 = 4;
 
 /// Maximum wait for a reordered frame before a graft requests it.
 const GAP_WAIT_MAX: Duration = Duration::from_millis(60);
@@ -79,18 +80,65 @@ impl Timed {
             self.write_one(ctx, peer, &digest, out);
             return;
         }
-        let (route, now) = (self.route.iter(), ctx.now);
-        let is_starved = self.route.as_ref().is_some_and(|route| route.is_starved());
-        for epoch in route
+
+        let now = ctx.now;
+        let report = |epoch: u16| Digest {
+            position: Some(epoch.into()),
+            ..Digest::default()
+        };
+        let starved = self
+            .route
+            .iter()
+            .filter(|route| route.is_starved())
+            .map(|_| report(0));
+        let declined = self.declined.epoch().map(|epoch| Digest {
+            requested_start: Some(DECLINE),
+            ack: epoch.into(),
+            ..Digest::default()
+        });
+        let serving = self
+            .route
+            .iter()
             .flat_map(|route| route.serving(now))
-            .chain(is_starved.then_some(0))
+            .map(report);
+
+        // A withdrawal cancels all reports before it.
+        for digest in starved.chain(declined).chain(serving) {
+            self.write_one(ctx, peer, &digest, out);
+        }
+    }
+
+    /// Declines the tree's frames of `epoch` while no node from here down needs them.
+    pub(super) fn review_need(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        epoch: u16,
+        targets: &[PeerIndex],
+        sinks: &[LocalSink],
+    ) {
+        let is_needless = sinks.is_empty()
+            && ctx.policy.keep_bytes == 0
+            && self.eager.is_none()
+            && targets
+                .iter()
+                .all(|&target| Some(target) == ctx.parent || self.is_served(ctx, target, epoch));
+
+        self.decline(ctx, if is_needless { epoch } else { 0 });
+    }
+
+    /// Asks the tree for all frames again. The next one shows whether they are needed.
+    pub(crate) fn resume_tree(&mut self, ctx: &mut Ctx<'_>) {
+        self.decline(ctx, 0);
+    }
+
+    fn decline(&mut self, ctx: &mut Ctx<'_>, epoch: u16) {
+        let pending = PendingControl::Digest(self.name.at);
+
+        if self.declined.set(ctx.now, epoch)
+            && let Some(parent) = ctx.parent
+            && !ctx.peers.get(parent).control.contains(&pending)
         {
-            let position = Some(epoch.into());
-            let served = Digest {
-                position,
-                ..Digest::default()
-            };
-            self.write_one(ctx, peer, &served, out);
+            ctx.queue_control(parent, pending);
         }
     }
 
@@ -120,7 +168,13 @@ impl Timed {
         digest: &Digest,
     ) -> FrameResult {
         let now = ctx.now;
-        match (&mut self.eager, digest.requested_start, digest.position) {
+        let epoch = if digest.requested_start == Some(DECLINE) {
+            Some(digest.ack)
+        } else {
+            digest.position
+        };
+
+        match (&mut self.eager, digest.requested_start, epoch) {
             (_, Some(FETCH), _) => {
                 let Some(history) = self.history(ctx) else {
                     return FrameResult::Dropped;
@@ -140,7 +194,10 @@ impl Timed {
                 }
             }
             (Some(eager), Some(PRUNE), _) => eager.on_request(now, from, MeshRequest::Prune),
-            (None, _, Some(0)) => self.served.forget(from),
+            (None, _, Some(0)) => {
+                self.served.forget(from);
+                self.resume_tree(ctx);
+            }
             (None, _, Some(epoch)) if epoch <= u16::MAX.into() => {
                 let epoch = u16::try_from(epoch).unwrap_or(0);
                 self.served.note(now, from, epoch);
@@ -288,7 +345,16 @@ impl Timed {
         };
         // Tops are not authenticated. One may count up to a window of frames as lost, but never
         // moves the window.
-        let is_plausible = end.saturating_sub(self.window.top()) < self.window.bits();
+        let mut known = self.window.top();
+        if let Some(epoch) = self.declined.epoch().filter(|&epoch| epoch != 0)
+            && Some(from) == ctx.parent
+        {
+            // No frames arrive here, but the children still need the tops.
+            known = known.max(self.top);
+            self.review_need(ctx, epoch, targets, sinks);
+        }
+
+        let is_plausible = end.saturating_sub(known) < self.window.bits();
         if end <= self.top || !is_plausible {
             return FrameResult::Dropped;
         }

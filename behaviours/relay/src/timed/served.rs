@@ -3,6 +3,9 @@
 //! A child reports the epoch of each plan that serves it. The parent then skips that child for
 //! frames of this plan only. The tree thus serves every node that a plan omits or has not reached
 //! yet. A report of epoch 0 withdraws all others, because the plans deliver nothing.
+//!
+//! A node without sinks, such as a helper, *declines* the frames of a plan that serves all its
+//! children. Released parents ignore that, because they would also ignore the withdrawal.
 
 use std::time::Duration;
 
@@ -24,6 +27,31 @@ struct ServedEntry {
     peer: PeerIndex,
     epoch: u16,
     until: Time,
+}
+
+/// The plan whose frames this node does not need from the tree.
+#[derive(Debug, Default)]
+pub(crate) struct DeclinedPlan {
+    /// `Some(0)` after a withdrawal.
+    epoch: Option<u16>,
+    renew_at: Time,
+}
+
+impl DeclinedPlan {
+    /// Declines `epoch`, or nothing if it is 0. Returns whether the parent needs a report.
+    pub(crate) fn set(&mut self, now: Time, epoch: u16) -> bool {
+        let is_due = epoch != self.epoch.unwrap_or(0) || (epoch != 0 && now >= self.renew_at);
+        if is_due {
+            self.epoch = Some(epoch);
+            self.renew_at = now + LIFETIME / 3;
+        }
+
+        is_due
+    }
+
+    pub(crate) const fn epoch(&self) -> Option<u16> {
+        self.epoch
+    }
 }
 
 impl ServedChildren {

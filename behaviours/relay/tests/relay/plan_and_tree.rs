@@ -18,6 +18,10 @@ const PERIOD: Duration = Duration::from_millis(1);
 
 /// Source 0 has children 1 and 2; 3 is below 1, and 4 below 3. All but the source have sinks.
 fn net() -> Net {
+    net_with_sinks(1..5)
+}
+
+fn net_with_sinks(sinks: std::ops::Range<usize>) -> Net {
     let class = Class::Timed { deadline: DEADLINE };
     let mut net = Net::new(5, class, Config::default(), 3, LOSSLESS);
     net.tree(&[None, Some(0), Some(0), Some(1), Some(3)]);
@@ -26,7 +30,7 @@ fn net() -> Net {
         net.connect(to, from);
     }
     net.source(0, BOOT | 1);
-    for sink in 1..5 {
+    for sink in sinks {
         net.sink(sink, None);
     }
     net
@@ -178,5 +182,44 @@ fn tree_takes_over_from_a_plan_that_delivers_nothing() {
     assert!(
         net.numbers(3)
             .ends_with(&(3_000..4_100).collect::<Vec<_>>())
+    );
+}
+
+/// Node 1 has no sink, and a plan serves its only child through node 2.
+fn net_with_idle_helper() -> Net {
+    let mut net = net_with_sinks(2..5);
+    install_over(&mut net, 1, &[2, 6]);
+    net.stream(0, 0, 1_000, PERIOD);
+
+    assert!(net.sends[&(0, 1)] < 100, "{:?}", net.sends);
+    net
+}
+
+#[test]
+fn idle_helper_gets_frames_again_for_a_sink() {
+    let mut net = net_with_idle_helper();
+
+    net.sink(1, None);
+    net.stream(0, 1_000, 500, PERIOD);
+    net.run_for(Duration::from_secs(1));
+
+    assert!(
+        net.numbers(1)
+            .ends_with(&(1_050..1_500).collect::<Vec<_>>())
+    );
+    net.assert_no_offence();
+}
+
+#[test]
+fn idle_helper_gets_frames_again_when_the_plan_fails() {
+    let mut net = net_with_idle_helper();
+
+    net.kill(2);
+    net.stream(0, 1_000, 4_000, PERIOD);
+    net.run_for(Duration::from_secs(1));
+
+    assert!(
+        net.numbers(3)
+            .ends_with(&(4_000..5_000).collect::<Vec<_>>())
     );
 }

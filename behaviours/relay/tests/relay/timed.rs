@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
 use opus_core::Time;
 use opus_model::Class;
-use opus_relay::{Command, Config, Event, FrameResult};
+use opus_relay::{Command, Config, Event};
 
 use crate::net::{BOOT, Faults, LOSSLESS, Net, OVERLAY, att, commands::edges, id, number, payload};
 

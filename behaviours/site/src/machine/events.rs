@@ -58,7 +58,7 @@ impl Site {
             // The relay detects outages itself, from missing acknowledgements.
             opus_probe::Event::Liveness { .. } => {}
             &opus_probe::Event::Unanswered { peer, seconds } => {
-                self.plans().on_unanswered(now, peer, seconds)
+                self.plans().on_unanswered(now, peer, seconds);
             }
             opus_probe::Event::LinkStates(states) => self.plans().on_own_links(now, states),
         }

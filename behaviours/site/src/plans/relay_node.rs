@@ -69,17 +69,9 @@ impl Plans<'_> {
             let source = from;
             self.ctx.relay(Command::Root { overlay, source });
         }
-        if let Some([loss, outage]) = enlistment.prior {
-            let chance = |billionths| {
-                Probability::from_billionths(billionths)
-                    .get()
-                    .min(PRIOR_MAX)
-            };
-            let prior = Prior {
-                loss: chance(loss),
-                outage: chance(outage),
-            };
-            self.ctx.probe(opus_probe::Command::Prior(prior));
+        if let Some(prior) = enlistment.prior {
+            self.ctx
+                .probe(opus_probe::Command::Prior(bounded_prior(prior)));
         }
         let links_max = if is_external {
             EXTERNAL_LINKS_MAX
@@ -276,5 +268,19 @@ impl Plans<'_> {
         self.memberships
             .get(overlay)
             .is_some_and(|it| it.key().is_some())
+    }
+}
+
+/// Reads a root's loss and outage, in billionths.
+fn bounded_prior([loss, outage]: [u32; 2]) -> Prior {
+    let chance = |billionths| {
+        Probability::from_billionths(billionths)
+            .get()
+            .min(PRIOR_MAX)
+    };
+
+    Prior {
+        loss: chance(loss),
+        outage: chance(outage),
     }
 }

@@ -1,6 +1,6 @@
 //! Moves the datagrams of a session over QUIC, on the connection of its urgent lane.
 
-use std::{convert::Infallible, future::poll_fn, time::Duration};
+use std::{future::poll_fn, time::Duration};
 
 use futures::{AsyncReadExt, AsyncWriteExt, StreamExt};
 use libp2p::Stream;
@@ -61,7 +61,7 @@ pub(super) async fn run_with(traffic: Traffic, muxer: Muxer, id: SubstreamId, mu
 }
 
 /// Only a substream can hold its sender to the owner's download limit.
-async fn announce(traffic: &Traffic, muxer: &Muxer, id: SubstreamId) -> Infallible {
+async fn announce(traffic: &Traffic, muxer: &Muxer, id: SubstreamId) -> ! {
     loop {
         let limit = traffic.meter().rate(Direction::Down);
         muxer
@@ -87,11 +87,7 @@ async fn receive(muxer: &Muxer, arrivals: Arrivals) {
         .await;
 }
 
-async fn send(
-    muxer: &Muxer,
-    id: SubstreamId,
-    mut transport: Box<dyn TimedTransport>,
-) -> Infallible {
+async fn send(muxer: &Muxer, id: SubstreamId, mut transport: Box<dyn TimedTransport>) -> ! {
     loop {
         let datagram = poll_fn(|cx| muxer.poll_datagram(cx, id)).await;
 

@@ -97,21 +97,21 @@ async fn upload(bed: &Bed) -> anyhow::Result<f64> {
     let mut sender = socket
         .connect((bed.net.address("p1", true)?, UPLOAD_PORT).into())
         .await?;
-    let (mut receiver, _) = listener.accept().await?;
+    let (mut inbound, _) = listener.accept().await?;
 
     let mut received = 0;
     let send = async {
         let zeros = vec![0; 1 << 16];
         while sender.write_all(&zeros).await.is_ok() {}
     };
-    let receive = async {
+    let count = async {
         let mut buffer = vec![0; 1 << 16];
-        while let Ok(bytes @ 1..) = receiver.read(&mut buffer).await {
+        while let Ok(bytes @ 1..) = inbound.read(&mut buffer).await {
             received += bytes;
         }
     };
 
-    let ended = timeout(MEASURED, async { tokio::join!(send, receive) }).await;
+    let ended = timeout(MEASURED, async { tokio::join!(send, count) }).await;
     ensure!(ended.is_err(), "the upload broke off");
     Ok(received as f64 / MEASURED.as_secs_f64())
 }

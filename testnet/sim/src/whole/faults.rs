@@ -69,7 +69,7 @@ impl ActiveFaults {
                     .insert(fault.number, cut.expect("few cuts overlap"));
             }
             Disturbance::BadPath { percent } => {
-                self.lose(fault, &fault.nodes[1..], percent, network)
+                self.lose(fault, &fault.nodes[1..], percent, network);
             }
             Disturbance::Loss { percent } => self.lose(fault, &others, percent, network),
             Disturbance::Shrink { kbit_per_s } => {

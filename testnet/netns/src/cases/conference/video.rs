@@ -15,9 +15,15 @@ const LISTED: u32 = 15;
 
 /// Encodes both rooms and lists their first segments. Each picture shows its number as 20 stripes,
 /// lowest bit first. Filler data makes 1 Mbit/s of it, or `OPUS_ROOM_RATE` such as `600k`.
+/// `6M,1M` gives each room its own rate.
 pub(super) async fn encode(bench: &Bench, length: Duration) -> anyhow::Result<()> {
-    let rate = env::var("OPUS_ROOM_RATE").unwrap_or("1M".to_owned());
-    for (room, tone_hz) in ROOMS.into_iter().zip([440, 660]) {
+    let rates = env::var("OPUS_ROOM_RATE").unwrap_or("1M".to_owned());
+
+    for ((room, tone_hz), rate) in ROOMS
+        .into_iter()
+        .zip([440, 660])
+        .zip(rates.split(',').cycle())
+    {
         list(bench, room, 1)?;
         let line = format!(
             "-loglevel error -f lavfi -i color=s=20x2:r=25 -f lavfi -i sine={tone_hz}:r=16000 \

@@ -219,7 +219,7 @@ impl SessionEnd {
                 SessionTask::Paths => self.poll_paths(now, ctx),
                 SessionTask::Substream(slot) => self.exchange(now, slot, ctx),
                 // Programs poll their channels, and send no datagrams.
-                SessionTask::Channel(_) | SessionTask::Packets => {}
+                SessionTask::Channel(_) | SessionTask::Datagrams => {}
             }
         }
     }
