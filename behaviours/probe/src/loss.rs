@@ -69,7 +69,7 @@ impl Losses {
         } else {
             self.good_pairs.saturating_add(1)
         };
-        if self.good_pairs == MENDED_PAIRS && self.windows[0].lost_pair_share() > BROKEN_SHARE {
+        if self.good_pairs == MENDED_PAIRS && self.windows[1].lost_pair_share() > BROKEN_SHARE {
             *self = Self::default();
         }
     }

@@ -12,6 +12,7 @@ use crate::{
 
 pub(crate) mod link;
 pub(crate) mod pairs;
+mod transport;
 
 /// All monitored links of a node.
 #[derive(Debug, Default)]

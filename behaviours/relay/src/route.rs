@@ -146,6 +146,7 @@ impl PlanRouter {
         }
         self.newest = epoch;
         self.resigned = false;
+        self.is_starved = false;
         self.parts.push(part);
         if self.parts.len() > PARTS_MAX {
             self.drop_part(ctx, 0);

@@ -315,7 +315,10 @@ impl Timed {
             restart,
         }) = self.reorder.pop(ctx, self.name.at)
         {
-            if !restart {
+            if restart {
+                // The missing tail that was reported will never be counted.
+                self.reported.offered = self.reported.offered.min(self.stats.offered);
+            } else {
                 self.stats.lost += gap;
                 self.stats.offered += gap;
             }

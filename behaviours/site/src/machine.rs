@@ -91,6 +91,10 @@ impl Site {
                 sample,
                 has_circuit,
             } => {
+                // The circuit has kept this peer from counting as dead.
+                if !has_circuit && self.assignments.is_detoured(now, peer) {
+                    self.measurements.check(&mut self.ctx, peer);
+                }
                 self.assignments
                     .on_path(&mut self.ctx, peer, sample, has_circuit);
             }

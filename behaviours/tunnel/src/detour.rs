@@ -255,6 +255,10 @@ impl<Id: Copy + Ord> Detours<Id> {
 
     fn review_return(&mut self, now: Time, direct: Option<Id>) {
         let direct_rtt = direct.and_then(|id| self.least(id));
+        let circuit_rtt = self.chosen().and_then(|id| self.least(id));
+        if let (Some(chosen), Some(rtt)) = (&mut self.chosen, circuit_rtt) {
+            chosen.rtt = rtt;
+        }
 
         if let Some(chosen) = &mut self.chosen
             && direct_rtt.is_none_or(|rtt| is_faster(chosen.rtt, rtt))

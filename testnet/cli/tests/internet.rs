@@ -194,7 +194,7 @@ fn lost_datagrams_delay_no_others() {
 }
 
 #[test]
-#[ignore = "needs routers; measures time"]
+#[ignore = "needs routers, srt-live-transmit; measures time"]
 fn lossy_stream_is_as_complete_as_with_srt() {
     passes("lossy-stream");
 }

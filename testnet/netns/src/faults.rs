@@ -190,7 +190,13 @@ fn set_rate(
     queue_ms: u32,
 ) -> anyhow::Result<()> {
     let queue = kbit_per_s.map_or("pfifo".to_owned(), |rate| {
-        format!("tbf rate {rate}kbit burst 32k latency {queue_ms}ms")
+        // The burst adds to the queue, so a short queue gets only 4 ms of it.
+        let burst = if queue_ms < QUEUE_MS {
+            (rate / 2).max(3_000)
+        } else {
+            32 << 10
+        };
+        format!("tbf rate {rate}kbit burst {burst} latency {queue_ms}ms")
     });
     let line = format!("qdisc replace dev {interface} root {queue}");
     crate::space::feed(space.command("tc").args(["-batch", "-"]), &line)

@@ -11,7 +11,10 @@ use crate::{
     command::{Estimate, Frames, TransportSample},
     delay::{Delays, Liveness, Quantiles, RTO_FIRST, Silence},
     loss::Losses,
-    monitor::pairs::{Lateness, PROBE_TIMEOUT, Pairs},
+    monitor::{
+        pairs::{Lateness, PROBE_TIMEOUT, Pairs},
+        transport::TransportHistory,
+    },
     outage::Prior,
     ring::{SLOT_US, SlotWord, Slots},
 };
@@ -96,8 +99,7 @@ pub(crate) struct MonitoredLink {
     pair_at: Time,
     /// Probing pauses until this time, because acknowledgements supply the samples.
     busy_until: Time,
-    /// The transport's last two samples; the newest is first.
-    transport: Option<[TransportSample; 2]>,
+    transport: Option<TransportHistory>,
     replied_at: Option<Time>,
     unanswered_s: u32,
 }
@@ -151,8 +153,7 @@ impl MonitoredLink {
             self.losses = Losses::default();
         }
 
-        self.transport =
-            sample.map(|sample| [sample, self.transport.map_or(sample, |[last, _]| last)]);
+        self.transport = sample.map(|sample| TransportHistory::after(self.transport, sample));
     }
 
     /// Counts a second. Returns their number while a link that has worked brings no replies.
@@ -167,10 +168,8 @@ impl MonitoredLink {
         is_silent.then_some(self.unanswered_s)
     }
 
-    /// One high sample may stem from a burst.
     fn transport_rtt(&self) -> Option<Duration> {
-        self.transport
-            .map(|[last, before]| last.rtt.min(before.rtt))
+        self.transport.map(|history| history.rtt)
     }
 
     fn rto(&self) -> Duration {
@@ -298,8 +297,8 @@ impl MonitoredLink {
             liveness: self.liveness,
         };
 
-        if let Some([last, _]) = self.transport {
-            let rtt_us = u32::try_from(self.transport_rtt()?.as_micros()).unwrap_or(u32::MAX);
+        if let Some(history) = self.transport {
+            let rtt_us = u32::try_from(history.rtt.as_micros()).unwrap_or(u32::MAX);
             let high_us = rtt_us.saturating_add(rtt_us / 16);
 
             estimate.rtt = Quantiles {
@@ -309,8 +308,8 @@ impl MonitoredLink {
                 p99_us: high_us,
             }
             .clamped();
-            estimate.planned.loss = last.loss;
-            estimate.expected.loss = last.loss;
+            estimate.planned.loss = history.planned_loss;
+            estimate.expected.loss = history.last.loss;
         }
 
         Some(estimate)

@@ -14,7 +14,12 @@ const CONTROL_QUEUE_MAX: usize = 4_096;
 impl PlanRouter {
     /// Acknowledges a copy, immediately or after a delay, if its sender awaits that.
     pub(crate) fn acknowledge(&mut self, ctx: &mut Ctx<'_>, copy: &FrameCopy<'_>) {
-        if self.is_starved && copy.from.is_some_and(|from| self.is_inbound(from)) {
+        // Any parent but the source may send the copy for the tree's sake.
+        let is_by_plan = |from| {
+            self.is_inbound(from)
+                && (Some(from) != ctx.parent || ctx.peers.get(from).id == self.name.id.source)
+        };
+        if self.is_starved && copy.epoch != 0 && copy.from.is_some_and(is_by_plan) {
             self.is_starved = false;
         }
 

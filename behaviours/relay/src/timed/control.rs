@@ -86,16 +86,18 @@ impl Timed {
             position: Some(epoch.into()),
             ..Digest::default()
         };
+        let decline = |epoch: u16| Digest {
+            requested_start: Some(DECLINE),
+            ack: epoch.into(),
+            ..Digest::default()
+        };
+
         let starved = self
             .route
             .iter()
             .filter(|route| route.is_starved())
-            .map(|_| report(0));
-        let declined = self.declined.epoch().map(|epoch| Digest {
-            requested_start: Some(DECLINE),
-            ack: epoch.into(),
-            ..Digest::default()
-        });
+            .map(|_| decline(0));
+        let declined = self.declined.epoch().map(decline);
         let serving = self
             .route
             .iter()
@@ -116,7 +118,13 @@ impl Timed {
         targets: &[PeerIndex],
         sinks: &[LocalSink],
     ) {
+        // Deeper in the tree, a node without progress would take itself for starved.
+        let is_below_source = || {
+            ctx.parent
+                .is_some_and(|parent| ctx.peers.get(parent).id == self.name.id.source)
+        };
         let is_needless = sinks.is_empty()
+            && is_below_source()
             && ctx.policy.keep_bytes == 0
             && self.eager.is_none()
             && targets
@@ -349,8 +357,8 @@ impl Timed {
         if let Some(epoch) = self.declined.epoch().filter(|&epoch| epoch != 0)
             && Some(from) == ctx.parent
         {
-            // No frames arrive here, but the children still need the tops.
-            known = known.max(self.top);
+            // No frames arrive here, but the children still need the source's tops.
+            known = end;
             self.review_need(ctx, epoch, targets, sinks);
         }
 

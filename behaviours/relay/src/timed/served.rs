@@ -2,10 +2,11 @@
 //!
 //! A child reports the epoch of each plan that serves it. The parent then skips that child for
 //! frames of this plan only. The tree thus serves every node that a plan omits or has not reached
-//! yet. A report of epoch 0 withdraws all others, because the plans deliver nothing.
+//! yet.
 //!
-//! A node without sinks, such as a helper, *declines* the frames of a plan that serves all its
-//! children. Released parents ignore that, because they would also ignore the withdrawal.
+//! A child of the source without sinks *declines* the frames of a plan that serves all its own
+//! children. Declining epoch 0 withdraws all reports, as a sink does if its plans deliver nothing.
+//! Released parents ignore both.
 
 use std::time::Duration;
 

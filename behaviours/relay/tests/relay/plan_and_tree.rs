@@ -183,6 +183,7 @@ fn tree_takes_over_from_a_plan_that_delivers_nothing() {
         net.numbers(3)
             .ends_with(&(3_000..4_100).collect::<Vec<_>>())
     );
+    net.assert_no_offence();
 }
 
 /// Node 1 has no sink, and a plan serves its only child through node 2.

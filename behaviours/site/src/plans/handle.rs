@@ -83,16 +83,19 @@ impl<'a> Plans<'a> {
             it.rate.unwrap_or(0).max(self.upload.rate(other)) * it.primary_links as u64
         });
         let spare = spare.saturating_sub(taken.sum());
-        // The plan for a single receiver replaces the tree's copy. An owner's limit has no room for
-        // the moments in which both flow.
-        let replaced =
-            u64::from(self.has_single_receiver(overlay) && self.ctx.up_limit(true).is_none());
+        let replaced = u64::from(self.replaces_tree(overlay));
         let links = spare
             .checked_div(rate)
             .map(|links| links.saturating_add(replaced));
         links.map_or(usize::MAX, |links| {
             usize::try_from(links).unwrap_or(usize::MAX)
         })
+    }
+
+    /// The plan for a single receiver replaces the tree's copy. An owner's limit has no room for
+    /// the moments in which both flow.
+    pub(super) fn replaces_tree(&self, overlay: OverlayId) -> bool {
+        self.has_single_receiver(overlay) && self.ctx.up_limit(true).is_none()
     }
 
     /// Returns whether `overlay` is rooted here, and has one other member.

@@ -56,6 +56,8 @@ pub struct Job {
     pub(crate) repaired: BTreeSet<LinkId>,
     /// The primary links that the source can feed.
     pub(crate) source_links_max: usize,
+    /// Whether those links include the tree's copy.
+    pub(crate) replaces_tree: bool,
     /// Current slot of the links' scenario ring.
     pub(crate) slot: u64,
     pub(crate) source: NodeId,
@@ -207,7 +209,7 @@ impl Job {
             let is_tolerable =
                 self.paths.as_ref().is_some_and(was_served) && 1.0 - sink.predicted <= miss_max;
             // A source with one copy cannot feed the tree as well.
-            let is_only_copy = self.source_links_max == 1 && flow.sinks.len() == 1;
+            let is_only_copy = self.source_links_max == 1 && self.replaces_tree;
 
             sink.predicted >= self.target || is_tolerable || is_only_copy
         });

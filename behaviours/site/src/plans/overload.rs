@@ -23,6 +23,8 @@ const MISSED_MIN: f64 = 0.1;
 const WORSE_BY: f64 = 1.5;
 /// Time after a frame's deadline until its sink has reported it.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
+/// Time in which the next plan bypasses a bad link.
+const BYPASS_TIME: Duration = Duration::from_secs(5);
 /// Bounds of a pause. Each is four times as long as the previous one.
 const PAUSE_MIN: Duration = Duration::from_secs(60);
 const PAUSE_MAX: Duration = Duration::from_secs(3_600);
@@ -42,6 +44,8 @@ pub(super) struct Overload {
     /// Missed frames per second under the suspended plan.
     plan_misses: f64,
     strikes: u8,
+    /// Whether a bad link has excused the misses since the last good sample.
+    is_excused: bool,
     paused_until: Time,
     /// Length of the last pause.
     pause: Duration,
@@ -53,6 +57,15 @@ impl Overload {
         if now >= self.since {
             self.due = self.due.saturating_add(due);
             self.missed = self.missed.saturating_add(due.saturating_sub(on_time));
+        }
+    }
+
+    /// Gives the next plan its chance after a link has degraded. Overload degrades links too, so
+    /// this works only once.
+    pub(super) fn excuse(&mut self, now: Time) {
+        if self.is_planned && !std::mem::replace(&mut self.is_excused, true) {
+            self.strikes = 0;
+            self.begin_sample(now + BYPASS_TIME);
         }
     }
 
@@ -77,6 +90,7 @@ impl Overload {
             }
             return false;
         }
+        self.is_excused &= is_bad;
         self.strikes = if is_bad { self.strikes + 1 } else { 0 };
         if self.strikes < STRIKES {
             return false;
@@ -134,5 +148,18 @@ mod tests {
     fn plan_resumes_if_tree_is_as_bad() {
         let switches = switches(|second, _| if second > 49 { 40 } else { 0 });
         assert_eq!(switches, [10, 55, 61]);
+    }
+
+    #[test]
+    fn degraded_links_delay_a_suspension_once() {
+        let mut overload = Overload::default();
+        let suspended_at = (1..60).find(|&second| {
+            let now = Time::from_secs(second);
+            overload.record(now, 100, 0);
+            overload.excuse(now);
+            overload.review(now, true, Duration::ZERO)
+        });
+
+        assert_eq!(suspended_at, Some(13));
     }
 }

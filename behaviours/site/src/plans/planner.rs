@@ -324,6 +324,7 @@ impl Planner {
                 || current.has_slowed(from, link)
         });
         if has_degraded {
+            self.overload.excuse(now);
             self.replan_soon();
         }
     }
@@ -406,6 +407,7 @@ impl Planner {
             map: self.links.clone(),
             repaired: self.repaired.clone(),
             source_links_max: usize::MAX,
+            replaces_tree: false,
             slot,
             source: ctx.me.id,
             sinks,

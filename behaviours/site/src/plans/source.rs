@@ -112,6 +112,7 @@ impl Plans<'_> {
         self.enlist(now, overlay);
 
         let source_links_max = self.link_budget(overlay, self.ctx.me.id, None);
+        let replaces_tree = self.replaces_tree(overlay);
         let (slot, number) = (self.assignments.slot(now), self.ctx.next_id());
         self.if_planning(overlay, |planner, ctx| {
             planner.resend_parts(ctx, now, overlay);
@@ -121,6 +122,7 @@ impl Plans<'_> {
             if let Some(job) = job {
                 ctx.emit(Event::Plan(Box::new(Job {
                     source_links_max,
+                    replaces_tree,
                     ..job
                 })));
             }

@@ -162,7 +162,7 @@ impl Addresses {
         listener: ListenerId,
         was_held: bool,
     ) {
-        self.detours.on_listener_closed(listener);
+        self.detours.on_listener_closed(ctx.now(), listener);
         if self.circuits.on_listener_closed(ctx, listener, was_held) {
             self.poll_circuits(ctx);
         }
@@ -385,8 +385,14 @@ impl Addresses {
         // Many peers have no IPv6.
         let is_public = self.reach.is_public_v4(now).or(self.reach.is_public(now));
         self.detours.expire(ctx);
+
+        // A reservation that is taken over from a detour brings no event.
+        let before = self.circuits.addresses(ctx).len();
         self.circuits
             .reserve(ctx, now, is_public, &mut self.detours);
+        if self.circuits.addresses(ctx).len() != before {
+            self.refresh_hint(ctx);
+        }
     }
 }
 

@@ -52,6 +52,11 @@ pub trait Correction: 'static {
         None
     }
 
+    /// Whether the behaviour receives the events of this connection.
+    fn hears(&self, _: ConnectionId) -> bool {
+        true
+    }
+
     /// The behaviour is about to receive an event of this connection.
     fn before_handler_event(
         &mut self,
@@ -153,6 +158,10 @@ impl<C: Correction> NetworkBehaviour for Corrected<C> {
         id: ConnectionId,
         event: THandlerOutEvent<Self>,
     ) {
+        if !self.correction.hears(id) {
+            return;
+        }
+
         self.correction
             .before_handler_event(&mut self.inner, peer, id, &event);
         self.inner.on_connection_handler_event(peer, id, event);

@@ -15,9 +15,11 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// Overflow: further relays are not asked.
 const RESERVATIONS_MAX: usize = 6;
 
-/// Open circuits outlive a reservation. libp2p panics if a relay replies to a removed listener, so
-/// this lies between the timeout of a request and the earliest renewal.
+/// Open circuits outlive a reservation. This exceeds the timeout of a request.
 const LIFETIME: Duration = Duration::from_secs(80);
+
+/// After a refusal, the next relays get their turn.
+const REFUSED_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(super) struct DetourReservations {
@@ -27,7 +29,8 @@ pub(super) struct DetourReservations {
 
 #[derive(Debug)]
 struct BriefReservation {
-    listener: ListenerId,
+    /// `None` once it has ended.
+    listener: Option<ListenerId>,
     until: Time,
 }
 
@@ -54,7 +57,7 @@ impl DetourReservations {
                     self.by_relay.insert(
                         relay,
                         BriefReservation {
-                            listener,
+                            listener: Some(listener),
                             until: now + LIFETIME,
                         },
                     );
@@ -66,18 +69,27 @@ impl DetourReservations {
 
     /// Hands a reservation over, so that it lasts.
     pub(super) fn take(&mut self, relay: PeerId) -> Option<ListenerId> {
-        Some(self.by_relay.remove(&relay)?.listener)
+        self.by_relay.remove(&relay)?.listener
     }
 
-    pub(super) fn on_listener_closed(&mut self, listener: ListenerId) {
-        self.by_relay.retain(|_, held| held.listener != listener);
+    pub(super) fn on_listener_closed(&mut self, now: Time, listener: ListenerId) {
+        for held in self
+            .by_relay
+            .values_mut()
+            .filter(|held| held.listener == Some(listener))
+        {
+            *held = BriefReservation {
+                listener: None,
+                until: now + REFUSED_FOR,
+            };
+        }
     }
 
     pub(super) fn expire(&mut self, ctx: &mut RuntimeCtx) {
         self.by_relay.retain(|_, held| {
             let is_over = held.until <= ctx.now();
-            if is_over {
-                ctx.swarm.remove_listener(held.listener);
+            if is_over && let Some(listener) = held.listener {
+                ctx.swarm.remove_listener(listener);
             }
 
             !is_over

@@ -7,7 +7,7 @@ use opus_probe::TransportSample;
 use opus_swarm::{node_id, peer_id};
 use opus_tunnel::{Carrier, PathOutlook};
 
-use super::{PathControl, RedialStep, relay_at};
+use super::{CIRCUITS_MAX, PathControl, RedialStep, relay_at};
 
 /// Circuits among which a detour is chosen.
 const DETOURS_MAX: usize = 3;
@@ -18,6 +18,10 @@ impl PathControl<'_> {
     pub(in crate::runtime) fn upgrade_to_quic(&mut self) {
         let now = self.ctx.now();
         let mut nodes = self.ctx.guard.traffic().take_busy_over_tcp();
+        for &node in &nodes {
+            self.leave_tcp(node);
+        }
+
         nodes.extend(self.ctx.site().monitored());
         nodes.extend(self.addresses.next_relay().as_ref().and_then(node_id));
 
@@ -40,6 +44,18 @@ impl PathControl<'_> {
             {
                 link.upgrade.on_dialled(now);
             }
+        }
+    }
+
+    /// Protocols rank TCP to a private address as high as QUIC, but a VPN is no local path.
+    fn leave_tcp(&mut self, peer: NodeId) {
+        let connections = self.view(peer).connections;
+
+        if let [first, others @ ..] = &connections[..]
+            && first.carrier == Carrier::Tcp
+            && others.iter().any(|other| other.carrier == Carrier::Quic)
+        {
+            self.ctx.swarm.close_connection(first.id);
         }
     }
 
@@ -76,6 +92,10 @@ impl PathControl<'_> {
         if self.relays_in_use(peer).is_empty() {
             self.addresses.reserve_for_detour(self.ctx, peer_id(&peer));
             self.search(peer);
+        } else if self.is_direct(peer) {
+            // The circuit takes over once the check has closed the dead connection.
+        } else if self.relays_in_use(peer).len() < CIRCUITS_MAX {
+            self.dial_peer(peer);
         } else {
             self.punch(peer, None);
         }

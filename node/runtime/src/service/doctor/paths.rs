@@ -7,8 +7,11 @@ use opus_swarm::peer_id;
 
 use crate::runtime::Core;
 
-/// Lower loss hardly explains a missed target.
-const LOSS_MIN: f64 = 0.005;
+/// Lower loss after repairs hardly explains a missed target.
+const LOSS_MIN: f64 = 0.001;
+
+/// Higher loss slows the transport, whatever the deadline.
+const HEAVY_LOSS: f64 = 0.08;
 
 /// The remedy for any bad path.
 pub(super) const FIX: &str =
@@ -46,6 +49,8 @@ pub(super) fn explain(core: &Core, overlay: OverlayId, peers: &[NodeId]) -> Opti
 
 fn describe(path: PathFacts, deadline: Option<Duration>) -> Option<String> {
     let rtt_ms = path.rtt.as_millis();
+    let round_trips = deadline.unwrap_or(Duration::MAX).as_secs_f64() / path.rtt.as_secs_f64();
+    let sends = (0.8 * round_trips).round().max(1.0);
 
     if path.is_dead {
         Some("dead".to_owned())
@@ -56,7 +61,7 @@ fn describe(path: PathFacts, deadline: Option<Duration>) -> Option<String> {
             "slow: a round trip takes {rtt_ms} ms, and the deadline is {} ms",
             deadline.as_millis()
         ))
-    } else if path.loss >= LOSS_MIN {
+    } else if path.loss > HEAVY_LOSS || path.loss.powf(sends) >= LOSS_MIN {
         Some(format!(
             "lossy: it loses {:.1} % of the packets, and each repair takes {rtt_ms} ms",
             100.0 * path.loss
@@ -79,6 +84,14 @@ mod tests {
         let described = |path| describe(path, Some(Duration::from_millis(150))).unwrap_or_default();
 
         assert_eq!(described(good), "");
+        assert!(described(PathFacts { loss: 0.01, ..good }).starts_with("lossy"));
+        assert_eq!(
+            describe(
+                PathFacts { loss: 0.01, ..good },
+                Some(Duration::from_secs(2))
+            ),
+            None
+        );
         assert_eq!(
             described(PathFacts {
                 is_dead: true,

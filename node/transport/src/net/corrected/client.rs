@@ -1,5 +1,7 @@
 //! Makes circuits use QUIC on the way to their relay. libp2p's client takes the oldest connection,
 //! and a node usually meets its first relay over TCP.
+//!
+//! The client also panics if a relay confirms a reservation whose listener has been removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,10 +19,12 @@ use super::{Correction, Output};
 /// The connections that may change places. Bounded by the swarm's limits.
 #[derive(Debug, Default)]
 pub struct QuicFirst {
-    /// The direct connections over TCP that the client has not used.
+    /// The direct connections over TCP without a reservation.
     unused: BTreeMap<PeerId, Vec<ConnectionId>>,
     /// The client's own dials, which are in use from the start.
     dials: BTreeSet<ConnectionId>,
+    /// The connections whose reservation was given up.
+    released: BTreeSet<ConnectionId>,
 }
 
 impl QuicFirst {
@@ -40,6 +44,7 @@ impl Correction for QuicFirst {
     fn passes_event(&mut self, inner: &mut Self::Inner, event: FromSwarm<'_>) -> bool {
         if let FromSwarm::ConnectionClosed(down) = event {
             self.forget(down.peer_id, down.connection_id);
+            self.released.remove(&down.connection_id);
         } else if let FromSwarm::DialFailure(failed) = event {
             self.dials.remove(&failed.connection_id);
         }
@@ -75,15 +80,27 @@ impl Correction for QuicFirst {
         false
     }
 
+    fn hears(&self, connection: ConnectionId) -> bool {
+        !self.released.contains(&connection)
+    }
+
     fn passes_output(&mut self, _: &mut Self::Inner, output: &Output<Self::Inner>) -> bool {
-        // A connection that seemed to close would lose its reservation.
         if let ToSwarm::NotifyHandler {
             peer_id,
             handler: NotifyHandler::One(connection),
-            ..
+            event,
         } = output
         {
-            self.forget(*peer_id, *connection);
+            // The type of the command is private.
+            let command = format!("{event:?}");
+
+            if command.contains("ResetReservation") {
+                self.released.insert(*connection);
+            } else if !command.contains("EstablishCircuit") {
+                self.released.remove(connection);
+                // A connection that seemed to close would lose its reservation.
+                self.forget(*peer_id, *connection);
+            }
         }
         if let ToSwarm::Dial { opts } = output {
             self.dials.insert(opts.connection_id());

@@ -10,7 +10,7 @@ use std::{
 use futures::{AsyncWrite, FutureExt, future::BoxFuture};
 use opus_congestion::timed_priority;
 use quinn::{Connection, SendStream};
-use tokio::time::{Sleep, sleep, timeout_at};
+use tokio::time::{Sleep, sleep, sleep_until};
 
 use super::muxer::NO_ERROR;
 use crate::task::spawn;
@@ -82,11 +82,9 @@ impl AsyncWrite for TimedStream {
 
             let deadline = self.deadline.deadline();
             spawn(async move {
-                let is_delivered =
-                    matches!(timeout_at(deadline, stream.stopped()).await, Ok(Ok(None)));
-                if !is_delivered {
-                    reset(&mut stream);
-                }
+                // A delivered stream ignores the reset. `stopped` would leak memory after one.
+                sleep_until(deadline).await;
+                reset(&mut stream);
             });
         }
 
