@@ -3,7 +3,7 @@
 //! Counts decay with mean lifetimes of 1 s, 30 s and 10 min. The longest window has the least
 //! noise, and its upper 90 % bound is the value for planning. A shorter window replaces it as soon
 //! as its estimate is significantly higher. Plans thus react to a degraded link within seconds, but
-//! trust a recovered one only after minutes. Only a broken link starts afresh after 30 good seconds.
+//! trust a recovered one only after minutes. A broken link starts afresh after 30 good seconds.
 
 use std::time::Duration;
 

@@ -25,6 +25,7 @@ mod buffer;
 mod delayed_acks;
 mod replies;
 mod rule;
+mod sends;
 mod timeouts;
 
 use std::time::Duration;
@@ -35,7 +36,8 @@ use self::{
     budget::RetryBudget,
     buffer::{RetransmitBuffer, SentFrame},
     delayed_acks::DelayedAcks,
-    rule::{AckMode, FrameMarks, Links, PlanPart, RetryPath, bit, each},
+    rule::{FrameMarks, PlanPart, RetryPath, bit, each},
+    sends::{record_send, send},
 };
 use crate::{
     context::{Ctx, Timer},
@@ -542,55 +544,6 @@ impl PlanRouter {
                 .set_earliest(Timer::AckTimeout(self.name.at), due);
         }
     }
-}
-
-/// Queues a copy on `link`. Returns how long its acknowledgement may be delayed.
-fn send(
-    ctx: &mut Ctx<'_>,
-    part: &PlanPart,
-    link: usize,
-    item: &Queued,
-    stats: &mut FlowStats,
-) -> AckMode {
-    let to = part.outbound[link].peer;
-    let ack_mode = if !part.retransmits {
-        AckMode::Immediate
-    } else if ctx.peers.get(to).repairs() && part.has_patience(link, ctx.now, item.expires) {
-        AckMode::Patient
-    } else {
-        part.ack_mode(link, ctx.now, item.expires)
-    };
-    let item = Queued {
-        delay_ack: ack_mode != AckMode::Immediate,
-        retransmittable: part.retransmits,
-        ..item.clone()
-    };
-    stats.dropped += ctx.peers.get_mut(to).timed.push(ctx.now, item);
-    stats.copies += 1;
-    ctx.peers.wake(to);
-    ack_mode
-}
-
-/// Records that `seq` was sent over `link`. Returns the deadline of its reply, if one is awaited.
-fn record_send(
-    now: Time,
-    part: &mut PlanPart,
-    link: usize,
-    (seq, ack_mode): (u64, AckMode),
-    marks: &mut FrameMarks,
-) -> Option<Time> {
-    let sent: Links = bit(link);
-    let again = marks.tried & sent != 0;
-    marks.twice |= marks.tried & sent;
-    marks.tried |= sent;
-    let due = part
-        .retransmits
-        .then(|| part.outbound[link].wait((seq, again), now, ack_mode))
-        .flatten();
-    if due.is_some() {
-        marks.awaited |= sent;
-    }
-    due
 }
 
 fn earliest(one: Option<Time>, other: Option<Time>) -> Option<Time> {

@@ -28,7 +28,7 @@ use self::{
     pace::Pace,
     recent::RecentFrames,
     reorder::{Arrival, OrderedFrame, Released, ReorderBuffer},
-    served::{DeclinedPlan, ServedChildren},
+    served::ServedChildren,
     source::TimedSource,
 };
 use crate::{
@@ -63,7 +63,6 @@ pub(crate) struct Timed {
     eager: Option<EagerPeers>,
     /// Children that receive their frames through a plan.
     served: ServedChildren,
-    declined: DeclinedPlan,
     /// Frames for new neighbours.
     recent: RecentFrames,
     /// Frames for late and returning sinks, if the policy keeps any.
@@ -95,7 +94,6 @@ impl Timed {
             route: None,
             eager,
             served: ServedChildren::default(),
-            declined: DeclinedPlan::default(),
             recent: RecentFrames::default(),
             history: None,
             resumed: Vec::new(),

@@ -36,6 +36,7 @@ mod reader;
 mod scratch;
 mod substream;
 mod timed;
+mod transport;
 mod wake;
 mod wire;
 
@@ -67,7 +68,7 @@ pub use self::{
     handler::{FromHandler, Handler},
     plane::Plane,
     reader::{BadLength, Reader},
-    timed::{Arrivals, TimedBatch, TimedReader, TimedTransport, TimedWriter},
+    transport::{Arrivals, TimedBatch, TimedReader, TimedTransport, TimedWriter},
     wake::Wake,
     wire::{FRAME_BYTES_MAX, PREFIX_BYTES, PROTOCOL, STRIPE_PROTOCOL},
 };

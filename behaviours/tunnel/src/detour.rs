@@ -95,7 +95,7 @@ impl<Id> Default for Detours<Id> {
 }
 
 impl<Id: Copy + Ord> Detours<Id> {
-    /// Judges the `current` connection of a working session. Returns the connections to measure now.
+    /// Judges the `current` connection of a working session. Returns the connections to measure.
     pub(crate) fn poll(
         &mut self,
         now: Time,

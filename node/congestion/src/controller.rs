@@ -5,7 +5,7 @@ use std::time::Duration;
 use opus_core::Time;
 
 use crate::{
-    delays::{Delays, QUEUE_MARGIN},
+    delays::{PathDelays, QUEUE_MARGIN},
     round::{Ack, Round},
 };
 
@@ -47,7 +47,7 @@ const RECOVERY: Duration = Duration::from_secs(6);
 pub struct Controller {
     window: f64,
     round: Round,
-    delays: Delays,
+    delays: PathDelays,
     /// Samples of the delivery rate in bytes per second; the newest is first.
     rates: [f64; 8],
     loss: FadingLoss,
@@ -72,7 +72,7 @@ impl Controller {
         Self {
             window: Self::FIRST_WINDOW as f64,
             round: Round::new(now),
-            delays: Delays::new(now),
+            delays: PathDelays::new(now),
             rates: [0.0; 8],
             loss: FadingLoss::default(),
             congested_at: None,

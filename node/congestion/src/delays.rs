@@ -21,7 +21,7 @@ pub(crate) const QUEUE_MARGIN: Duration = Duration::from_millis(15);
 pub(crate) const QUEUE_MIN: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Debug)]
-pub(crate) struct Delays {
+pub(crate) struct PathDelays {
     base: Option<Duration>,
     /// Unlike the base, this never includes the queue of another program that started later.
     least_ever: Duration,
@@ -45,7 +45,7 @@ struct BaseMeasurement {
     rtt_min: Duration,
 }
 
-impl Delays {
+impl PathDelays {
     pub(crate) fn new(now: Time) -> Self {
         Self {
             base: None,

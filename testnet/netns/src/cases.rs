@@ -130,7 +130,7 @@ cases! {
     "datagrams-relayed", 1, fairness::datagrams_relayed,
         "the same through a relay";
     "lossy-stream", 1, lossy::stream,
-        "with up to 5 % loss, a stream is as complete as SRT's, sooner, and in 1.15 times its bytes";
+        "with up to 5 % loss, a stream is as complete as SRT's, sooner, in 1.15 times its bytes";
     "lossy-download", 10, lossy::download,
         "with up to 5 % loss, `forward` carries 0.8 times as much as TCP with BBR";
     "lossy-named", 40, lossy::named,

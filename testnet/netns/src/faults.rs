@@ -170,7 +170,7 @@ impl Internet {
         self.core.ip("route flush table 7")
     }
 
-    /// With segmentation offload, a rule drops whole batches: far fewer events than a real line has.
+    /// With segmentation offload, a rule drops whole batches: far fewer events than on real lines.
     fn send_single_packets(&self) -> anyhow::Result<()> {
         self.hosts()
             .try_for_each(|host| self.host(host)?.ip("link set eth0 gso_max_segs 1"))

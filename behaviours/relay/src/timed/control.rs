@@ -97,7 +97,7 @@ impl Timed {
             .iter()
             .filter(|route| route.is_starved())
             .map(|_| decline(0));
-        let declined = self.declined.epoch().map(decline);
+        let declined = self.served.declined.epoch().map(decline);
         let serving = self
             .route
             .iter()
@@ -142,7 +142,7 @@ impl Timed {
     fn decline(&mut self, ctx: &mut Ctx<'_>, epoch: u16) {
         let pending = PendingControl::Digest(self.name.at);
 
-        if self.declined.set(ctx.now, epoch)
+        if self.served.declined.set(ctx.now, epoch)
             && let Some(parent) = ctx.parent
             && !ctx.peers.get(parent).control.contains(&pending)
         {
@@ -354,7 +354,7 @@ impl Timed {
         // Tops are not authenticated. One may count up to a window of frames as lost, but never
         // moves the window.
         let mut known = self.window.top();
-        if let Some(epoch) = self.declined.epoch().filter(|&epoch| epoch != 0)
+        if let Some(epoch) = self.served.declined.epoch().filter(|&epoch| epoch != 0)
             && Some(from) == ctx.parent
         {
             // No frames arrive here, but the children still need the source's tops.

@@ -21,7 +21,11 @@ const EPOCHS_MAX: usize = 3;
 
 /// Plans that serve each child, at most `EPOCHS_MAX` per child.
 #[derive(Debug, Default)]
-pub(crate) struct ServedChildren(Vec<ServedEntry>);
+pub(crate) struct ServedChildren {
+    entries: Vec<ServedEntry>,
+    /// What this node has reported in turn.
+    pub(super) declined: DeclinedPlan,
+}
 
 #[derive(Debug)]
 struct ServedEntry {
@@ -59,31 +63,37 @@ impl ServedChildren {
     /// Records that the plan of `epoch` serves `peer`.
     pub(crate) fn note(&mut self, now: Time, peer: PeerIndex, epoch: u16) {
         let is_same = |entry: &ServedEntry| entry.peer == peer && entry.epoch == epoch;
-        self.0.retain(|entry| entry.until > now && !is_same(entry));
-        if self.0.iter().filter(|entry| entry.peer == peer).count() >= EPOCHS_MAX
-            && let Some(oldest) = self.0.iter().position(|entry| entry.peer == peer)
+        self.entries
+            .retain(|entry| entry.until > now && !is_same(entry));
+        if self
+            .entries
+            .iter()
+            .filter(|entry| entry.peer == peer)
+            .count()
+            >= EPOCHS_MAX
+            && let Some(oldest) = self.entries.iter().position(|entry| entry.peer == peer)
         {
-            self.0.remove(oldest);
+            self.entries.remove(oldest);
         }
         let until = now + LIFETIME;
-        self.0.push(ServedEntry { peer, epoch, until });
+        self.entries.push(ServedEntry { peer, epoch, until });
     }
 
     /// Whether frames of `epoch` reach `peer` through their plan. Epoch 0 means no plan.
     pub(crate) fn has(&self, now: Time, peer: PeerIndex, epoch: u16) -> bool {
         let matches =
             |entry: &ServedEntry| entry.peer == peer && entry.epoch == epoch && entry.until > now;
-        epoch != 0 && self.0.iter().any(matches)
+        epoch != 0 && self.entries.iter().any(matches)
     }
 
     /// Forgets the reports of a peer whose channel or edge has closed.
     pub(crate) fn forget(&mut self, peer: PeerIndex) {
-        self.0.retain(|entry| entry.peer != peer);
+        self.entries.retain(|entry| entry.peer != peer);
     }
 
     /// Forgets all but `children`.
     pub(crate) fn keep(&mut self, children: &[PeerIndex]) {
-        self.0.retain(|entry| children.contains(&entry.peer));
+        self.entries.retain(|entry| children.contains(&entry.peer));
     }
 }
 

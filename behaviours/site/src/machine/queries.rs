@@ -295,6 +295,11 @@ impl Site {
         self.ctx.directory.deadline(overlay)
     }
 
+    /// Returns the root that has admitted this node to `overlay`.
+    pub fn admitted_by(&self, overlay: OverlayId) -> Option<NodeId> {
+        Some(self.memberships.get(overlay)?.admitted_by()?.id)
+    }
+
     /// Returns the peers whose links this node monitors for plans.
     pub fn monitored(&self) -> Vec<NodeId> {
         self.assignments.monitored().collect()

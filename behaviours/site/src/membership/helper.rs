@@ -57,7 +57,7 @@ impl Membership {
         }
     }
 
-    /// Shortens the wait of a timed overlay after the edge to the root has ended. If only that path is
+    /// Shortens the wait of a timed overlay after the edge to the root has ended. If that path is
     /// dead, a single receiver has no other parent to find.
     pub(crate) fn hasten_helper_search(&self, ctx: &mut Ctx, now: Time) {
         if self.lacks_parent() && ctx.directory.is_timed(self.overlay) {

@@ -237,7 +237,7 @@ impl Job {
     }
 }
 
-/// Revises the `old` plan. A revision keeps any path that suffices, so a small plan with a detour is
+/// Revises the `old` plan. A revision keeps any sufficient path, so a small plan with a detour is
 /// also computed afresh: it would otherwise never return.
 fn cheapest_plan(
     network: &Network,

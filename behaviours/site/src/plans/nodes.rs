@@ -206,7 +206,7 @@ impl RelayNodes {
     }
 
     /// Returns the peers that a node should monitor. Links in use come first, so that they stay
-    /// monitored until the next plan is in force. The `essential` ones follow, because a node with a
+    /// monitored until the next plan is in force. The `essential` ones follow, since a node with a
     /// slow line monitors only a few.
     fn peers(
         &self,

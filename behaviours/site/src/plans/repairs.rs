@@ -73,7 +73,7 @@ mod tests {
 
     use super::*;
 
-    /// The primary links from node 0 to node 1. Link 0 is direct, and the others lead through node 2.
+    /// The primary links from node 0 to node 1. Link 0 is direct; the others lead through node 2.
     fn primary_links(direct_loss: f64, detour_loss: f64, deadline_ms: f64) -> Vec<usize> {
         let links = vec![
             Link {

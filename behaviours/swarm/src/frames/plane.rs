@@ -7,7 +7,7 @@ use libp2p::{Multiaddr, Stream};
 use opus_core::NodeId;
 
 use super::{
-    timed::{TimedBatch, TimedTransport},
+    transport::{TimedBatch, TimedTransport},
     wake::Wake,
 };
 use crate::meter::{Direction, Gate, Priority};

@@ -5,11 +5,10 @@ use std::{
     collections::VecDeque,
     pin::Pin,
     task::{Context, Poll, ready},
-    time::Duration,
 };
 
 use bytes::{Buf, Bytes};
-use futures::{AsyncRead, AsyncWrite, StreamExt, stream::BoxStream};
+use futures::{AsyncWrite, StreamExt};
 use opus_core::NodeId;
 
 use super::{
@@ -19,6 +18,7 @@ use super::{
     plane::Plane,
     reader::{self, Reader},
     substream::{Stop, read},
+    transport::{Arrivals, TimedBatch, TimedReader, TimedTransport, TimedWriter},
 };
 use crate::counters::add;
 
@@ -30,38 +30,6 @@ pub(super) const STRIPES: u8 = 8;
 
 /// Fills, and new inbound streams, of one poll, so that other handlers can run.
 const TURNS_MAX: usize = 32;
-
-/// A stream to the peer. It is reset unless it is closed and delivered within its lifetime.
-pub type TimedWriter = Box<dyn AsyncWrite + Send + Unpin>;
-
-/// A stream or a datagram from the peer. A reset is an error.
-pub type TimedReader = Box<dyn AsyncRead + Send + Unpin>;
-
-/// All streams and datagrams from the peer.
-pub type Arrivals = BoxStream<'static, TimedReader>;
-
-/// The unidirectional streams and the datagrams of one QUIC connection.
-pub trait TimedTransport: Send {
-    /// Sends or drops a datagram. Returns `false` if it does not fit into a packet.
-    fn send_datagram(&mut self, bytes: &[u8]) -> bool;
-
-    /// Opens a stream.
-    fn open(&self, lifetime: Duration) -> TimedWriter;
-
-    /// Starts to receive, and ends the result of an earlier call.
-    fn arrivals(&self) -> Arrivals;
-}
-
-/// Length-prefixed frames that travel together.
-#[derive(Clone, Debug)]
-pub struct TimedBatch {
-    /// The frames.
-    pub bytes: Bytes,
-    /// The time after which they are useless.
-    pub lifetime: Duration,
-    /// Whether a lost packet can be repeated in time. Otherwise a datagram is better.
-    pub is_repairable: bool,
-}
 
 /// The sending half.
 pub(super) struct TimedSender {

@@ -27,11 +27,13 @@ async fn pair_with_timed_streams() -> (Node, Node) {
         node.plane.state().pipe = Some(pipe.clone());
     }
 
-    // The pipe keeps nothing for a reader that comes later.
     a.command(Command::Dial(b.id())).await;
-    b.swarm
-        .until("both ends read", async || pipe.0.receiver_count() >= 2)
-        .await;
+    a.until_event(Event::Connected(b.id())).await;
+
+    // The pipe keeps nothing for a late reader, and `b` starts to read with the first substream.
+    a.plane.send(b.id(), frames(0..1));
+    b.until_frames(1).await;
+    b.plane.state().received.clear();
 
     (a, b)
 }

@@ -1,7 +1,7 @@
 //! Finds values in the layers below a substream, such as its QUIC connection.
 //!
 //! libp2p erases the type of a substream, and does not reveal which of a transport's connections
-//! belongs to a `ConnectionId`. But a flush passes through all layers on the calling thread, so each
+//! belongs to a `ConnectionId`. But a flush passes all layers on the calling thread, so each
 //! can [`offer`] a value. A circuit ends the search, because its substreams are only queues.
 
 use std::{

@@ -125,7 +125,7 @@ pub(super) async fn datagrams(bed: &mut Bed, _: Duration) -> anyhow::Result<Dura
 
 /// A circuit is one ordered stream, so its datagrams wait for each repair.
 pub(super) async fn datagrams_relayed(bed: &mut Bed, _: Duration) -> anyhow::Result<Duration> {
-    compare_datagrams(bed, RandomPort, "relay", 180).await
+    compare_datagrams(bed, RandomPort, "relay", 100).await
 }
 
 async fn compare_datagrams(

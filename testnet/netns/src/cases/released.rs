@@ -136,8 +136,8 @@ pub(super) async fn tunnel_relay(bed: &mut Bed, _: Duration) -> anyhow::Result<D
     Ok(pause)
 }
 
-/// Only UDP passes between the homes. Returns the longest time until a pair has exchanged a file and
-/// has a direct connection. The receiver dials, so each release punches in both roles.
+/// Only UDP passes between the homes. Returns the longest time until a pair has exchanged a file
+/// and has a direct connection. The first release makes no reservations, so it only dials.
 pub(super) async fn punch(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
     bed.net.core.nft(
         "table inet apart {
@@ -153,19 +153,31 @@ pub(super) async fn punch(bed: &mut Bed, limit: Duration) -> anyhow::Result<Dura
         ("e1", unpack(Release::FIRST)?),
     ];
     let homes = ["a", "b", "c", "d", "e"].map(|name| Home::new(name, SamePort, 1));
-    bed.start_homes(&homes, |host| {
+    bed.build(1, Line::V4, &homes)?;
+    bed.start("p1", Start::default()).await?;
+
+    // The first two releases offer only the transport over which a peer has seen them.
+    let over_quic = format!(
+        "--bootstrap=/ip4/{}/udp/4801/quic-v1",
+        bed.net.address("p1", true)?
+    );
+    for host in ["a1", "b1", "c1", "d1", "e1"] {
         let release = releases.iter().find(|(at, _)| *at == host);
-        Start {
+        let start = Start {
             program: release.map(|(_, program)| program.clone()),
-            ..Start::from(&RELAYS)
-        }
-    })
-    .await?;
+            ..Start::from(&[])
+        };
+        bed.start(host, start.with(&over_quic)).await?;
+    }
+    for host in ["a1", "b1", "c1", "d1"] {
+        bed.relayed(host, limit).await?;
+    }
     bed.deploy("p1").await?;
 
     let mut slowest = Duration::ZERO;
     for (released, _) in releases {
-        for (from, to) in [("a1", released), (released, "b1")] {
+        let pairs = [("a1", released), (released, "b1")];
+        for (from, to) in pairs.into_iter().filter(|&(from, _)| from != "e1") {
             let begun = Instant::now();
             bed.send(from, &[to], MB, limit).await?;
 

@@ -1,4 +1,4 @@
-//! Passes the measurements of paths to tunnels and plans, and dials the better paths that they want.
+//! Passes the measurements of paths to tunnels and plans, and dials the paths that they want.
 
 use libp2p::{PeerId, core::Endpoint};
 use opus_congestion::PathQuality;

@@ -73,6 +73,11 @@ pub(super) fn delivery(core: &Core) -> Check {
 fn explain_sink(core: &Core, overlay: OverlayId) -> (String, String) {
     let starvation = core.overlay().starvation(overlay);
     let parent = core.site().edges(overlay).and_then(|(parent, _)| parent);
+    // A plan's frames come from the root, whichever node is the parent.
+    let suppliers: Vec<_> = parent
+        .into_iter()
+        .chain(core.site().admitted_by(overlay))
+        .collect();
     let starving = parent.filter(|_| starvation.is_starved);
     let (reason, fix) = if core.slowed_by() == Some("limits.down") {
         (
@@ -84,7 +89,7 @@ fn explain_sink(core: &Core, overlay: OverlayId) -> (String, String) {
             "this node's own line seems too slow, since several parents did no better".to_owned(),
             "stop other downloads, or use a faster line",
         )
-    } else if let Some(path) = paths::explain(core, overlay, parent.as_slice()) {
+    } else if let Some(path) = paths::explain(core, overlay, &suppliers) {
         (path, paths::FIX)
     } else if let Some(parent) = starving {
         (

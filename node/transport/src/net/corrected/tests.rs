@@ -72,7 +72,7 @@ async fn start_relay(reservation_duration: Duration) -> Multiaddr {
     format!("{address}/p2p-circuit").parse().unwrap()
 }
 
-fn relay_client(circuits: &Multiaddr) -> Swarm<Quiet<super::Corrected<super::QuicFirst>>> {
+fn relay_client(circuits: &Multiaddr) -> Swarm<Quiet<Corrected<QuicFirst>>> {
     let key = Keypair::generate_ed25519();
     let (transport, client) = real(&key, None, true, Guard::new(Policy::Any, &[])).unwrap();
     let mut client = swarm(&key, transport, circuit_client(client.unwrap()));
@@ -81,7 +81,7 @@ fn relay_client(circuits: &Multiaddr) -> Swarm<Quiet<super::Corrected<super::Qui
 }
 
 /// Waits for the relay's next reply.
-async fn is_accepted(client: &mut Swarm<Quiet<super::Corrected<super::QuicFirst>>>) -> bool {
+async fn is_accepted(client: &mut Swarm<Quiet<Corrected<QuicFirst>>>) -> bool {
     loop {
         let event = timeout(Duration::from_secs(30), client.select_next_some())
             .await

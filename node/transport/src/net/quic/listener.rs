@@ -13,7 +13,7 @@ use futures::{
 use if_watch::{IfEvent, tokio::IfWatcher};
 use libp2p::core::transport::{ListenerId, TransportEvent};
 
-use super::{address::multiaddress, muxer, paths::QuicPaths};
+use super::{address::multiaddress, muxer, paths::QuicPaths, settings::NO_ERROR};
 use crate::net::connections::Dial;
 
 type ListenerEvent = TransportEvent<Dial, io::Error>;
@@ -82,7 +82,7 @@ impl QuicListener {
     /// Closes the port, and with it all its connections.
     pub(super) fn close(&mut self) {
         self.is_closed = true;
-        self.endpoint.close(muxer::NO_ERROR, &[]);
+        self.endpoint.close(NO_ERROR, &[]);
     }
 
     /// The endpoint, if its packets can reach `remote`.

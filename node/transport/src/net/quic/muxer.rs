@@ -15,19 +15,18 @@ use libp2p::{
     tls::certificate,
 };
 use opus_congestion::SubstreamPriority;
-use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
+use quinn::{Connection, ConnectionError, RecvStream, SendStream};
 use rustls::pki_types::CertificateDer;
 
 use super::{
     handle::QuicHandle,
     paths::{PathListing, QuicPaths},
+    settings::NO_ERROR,
 };
 use crate::net::layers;
 
 /// As in libp2p. It allows three attempts of the first packet.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
-
-pub(super) const NO_ERROR: VarInt = VarInt::from_u32(0);
 
 type NextStream = BoxFuture<'static, Result<(SendStream, RecvStream), ConnectionError>>;
 

@@ -10,7 +10,7 @@ use libp2p::PeerId;
 use opus_congestion::{LossGauge, PacketTotals, PathQuality};
 use opus_core::Time;
 
-use super::{handle::QuicHandle, muxer::NO_ERROR};
+use super::{handle::QuicHandle, settings::NO_ERROR};
 use crate::task::lock;
 
 /// The open QUIC connections. Bounded by the connection limits, and cheap to clone.

@@ -14,6 +14,8 @@ use socket2::{Domain, Socket, Type};
 use super::congestion::RateControllers;
 use crate::net::tls::Tls;
 
+pub(super) const NO_ERROR: VarInt = VarInt::from_u32(0);
+
 /// Maximum streams per connection, as in yamux. Each circuit takes one.
 const STREAMS_MAX: u32 = 512;
 

@@ -12,7 +12,7 @@ use opus_congestion::timed_priority;
 use quinn::{Connection, SendStream};
 use tokio::time::{Sleep, sleep, sleep_until};
 
-use super::muxer::NO_ERROR;
+use super::settings::NO_ERROR;
 use crate::task::spawn;
 
 /// Dropping it before it is closed resets it too, so the receiver never takes a part for the whole.
