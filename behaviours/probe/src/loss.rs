@@ -3,7 +3,7 @@
 //! Counts decay with mean lifetimes of 1 s, 30 s and 10 min. The longest window has the least
 //! noise, and its upper 90 % bound is the value for planning. A shorter window replaces it as soon
 //! as its estimate is significantly higher. Plans thus react to a degraded link within seconds, but
-//! trust a recovered one only after minutes. A broken link starts afresh after 30 good seconds.
+//! trust a recovered one only after minutes.
 
 use std::time::Duration;
 
@@ -69,9 +69,11 @@ impl Losses {
         } else {
             self.good_pairs.saturating_add(1)
         };
-        if self.good_pairs == MENDED_PAIRS && self.windows[1].lost_pair_share() > BROKEN_SHARE {
-            *self = Self::default();
-        }
+    }
+
+    /// Whether the link was broken, and has been good for 30 s.
+    pub(crate) fn is_mended(&self) -> bool {
+        self.good_pairs >= MENDED_PAIRS && self.windows[1].lost_pair_share() > BROKEN_SHARE
     }
 
     /// Counts frames by their acknowledgements.

@@ -148,8 +148,8 @@ impl MonitoredLink {
     }
 
     pub(crate) fn on_transport(&mut self, sample: Option<TransportSample>) {
-        if self.transport.is_none() && sample.is_some() {
-            // The history belongs to another connection.
+        // The history belongs to another connection, or would keep a detour for half an hour.
+        if sample.is_some() && (self.transport.is_none() || self.losses.is_mended()) {
             self.losses = Losses::default();
         }
 

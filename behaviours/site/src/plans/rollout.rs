@@ -180,18 +180,20 @@ impl Rollout {
 }
 
 impl SentPlan {
-    /// Whether a link of this plan takes much longer than the plan assumed.
     pub(super) fn has_slowed(&self, from: NodeId, link: &LinkState) -> bool {
-        let mut assumed = self
-            .parts
-            .get(&from)
-            .into_iter()
-            .flat_map(|part| &part.outbound.0);
+        let Some(part) = self.parts.get(&from) else {
+            return false;
+        };
 
-        assumed.any(|assumed| {
-            assumed.peer == link.to
-                && link.delay.p95_us > assumed.delay_us.saturating_mul(2).max(SLOW_US_MIN)
-        })
+        // Each burst queues for a while, which matters only near the deadline.
+        let delay_us = link.delay.p95_us;
+        let matters = 4 * u128::from(delay_us) > part.deadline.as_micros();
+
+        matters
+            && part.outbound.0.iter().any(|assumed| {
+                assumed.peer == link.to
+                    && delay_us > assumed.delay_us.saturating_mul(2).max(SLOW_US_MIN)
+            })
     }
 
     /// Sends the parts for the pairs of node and flow that `select` accepts.

@@ -292,9 +292,25 @@ fn dead_link_is_reported_and_trusted_30_s_after_its_repair() {
     });
     let outage = |net: &Net<Probe>| net.machine(id(0)).estimate(id(2)).unwrap().planned.outage;
 
-    net.run_until(Time::from_secs(60));
+    let run_until = |net: &mut Net<Probe>, second| {
+        net.run_until(Time::from_secs(second));
+        let sample = Some(crate::TransportSample {
+            rtt: Duration::from_millis(20),
+            loss: 0.0,
+        });
+        net.command(
+            id(0),
+            Command::Transport {
+                peer: id(2),
+                sample,
+            },
+        );
+    };
+
+    run_until(&mut net, 5);
+    run_until(&mut net, 60);
     assert!(outage(&net) > 0.2);
-    net.run_until(Time::from_secs(75));
+    run_until(&mut net, 75);
     assert!(outage(&net) < 0.01);
 
     let reports = net
