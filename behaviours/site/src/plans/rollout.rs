@@ -180,6 +180,7 @@ impl Rollout {
 }
 
 impl SentPlan {
+    /// Whether a link of this plan takes much longer than the plan assumed.
     pub(super) fn has_slowed(&self, from: NodeId, link: &LinkState) -> bool {
         let Some(part) = self.parts.get(&from) else {
             return false;
