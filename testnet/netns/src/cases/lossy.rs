@@ -175,7 +175,7 @@ fn add_sender(bed: &mut Bed, host: &str) -> anyhow::Result<()> {
 }
 
 fn start_srt(bed: &Bed, ends: StreamEnds<'_>) -> anyhow::Result<()> {
-    let options = "4802?latency=340&passphrase=0123456789";
+    let options = "4900?latency=340&passphrase=0123456789";
     let local = format!("udp://127.0.0.1:{}?rcvbuf=4000000", ends.port);
     let listener = format!("srt://:{options}");
     let remote = format!("srt://{}:{options}", bed.net.address(ends.to, true)?);
