@@ -83,6 +83,9 @@ impl Internet {
         queue_ms: u32,
     ) -> anyhow::Result<()> {
         let found = self.site(site)?;
+
+        // A queued batch that exceeds the new burst would block the line for good.
+        self.set_upload(site, None)?;
         set_rate(&found.space, found.interface, Some(kbit_per_s), queue_ms)
     }
 

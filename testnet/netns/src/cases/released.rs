@@ -162,6 +162,11 @@ pub(super) async fn punch(bed: &mut Bed, limit: Duration) -> anyhow::Result<Dura
         bed.net.address("p1", true)?
     );
     for host in ["a1", "b1", "c1", "d1", "e1"] {
+        // The first release must not found the tree at home, which is a miss of `released`.
+        if host == "e1" {
+            bed.ready().await?;
+        }
+
         let release = releases.iter().find(|(at, _)| *at == host);
         let start = Start {
             program: release.map(|(_, program)| program.clone()),
