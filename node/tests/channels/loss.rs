@@ -1,5 +1,5 @@
-//! Measures how many timed frames a lost packet delays, with one substream and with the remedies:
-//! parallel streams and datagrams of QUIC.
+//! Measures how many timed frames a lost packet delays, with one substream and with the parallel
+//! streams of QUIC.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -39,7 +39,6 @@ const RATES: [(u64, usize); 5] = [(5, 100), (4, 24), (3, 24), (2, 24), (2, 100)]
 enum Remedies {
     None,
     ParallelStreams,
-    All,
 }
 
 /// A data plane that notes the punctual frames, and can withhold remedies.
@@ -82,12 +81,7 @@ impl Plane for Watched {
     }
 
     fn fill_timed(&self, peer: NodeId, out: &mut VecDeque<TimedBatch>, budget: usize) -> bool {
-        let more = self.data.fill_timed(peer, out, budget);
-        for batch in out {
-            batch.is_repairable |= self.remedies == Remedies::ParallelStreams;
-        }
-
-        more
+        self.data.fill_timed(peer, out, budget)
     }
 }
 
@@ -185,7 +179,10 @@ async fn measure(
 /// TCP has no remedy. A loss delays the frames of about a round trip, and no others.
 pub(crate) async fn assert_tcp_recovers(link: Link, wire: &impl AsyncFn(&Multiaddr) -> Wire) {
     for rate @ (every_ms, length) in RATES {
-        let late = measure(link, Remedies::All, rate, wire).await.late as f64 / FRAMES as f64;
+        let late = measure(link, Remedies::ParallelStreams, rate, wire)
+            .await
+            .late as f64
+            / FRAMES as f64;
         eprintln!(
             "Tcp, {} frames/s of {length} B: {:.1} % late",
             1_000 / every_ms,
@@ -241,15 +238,8 @@ async fn late_frames_fall_to_a_quarter_over_quic() {
     let mut link = on_loopback(Over::Quic);
     for rate in RATES {
         link.source_dials = !link.source_dials;
-        assert!(compare(link, Remedies::All, rate, &lossy_wire).await <= 0.25);
+        assert!(compare(link, Remedies::ParallelStreams, rate, &lossy_wire).await <= 0.25);
     }
-}
-
-#[tokio::test(start_paused = true)]
-#[ignore = "slow"]
-async fn parallel_streams_alone_cut_late_frames() {
-    let link = on_loopback(Over::Quic);
-    assert!(compare(link, Remedies::ParallelStreams, RATES[1], &lossy_wire).await <= 0.25);
 }
 
 #[tokio::test(start_paused = true)]

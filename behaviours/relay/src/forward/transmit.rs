@@ -44,8 +44,6 @@ pub struct ParallelBatch {
     pub bytes: Bytes,
     /// The time after which the transport should give up.
     pub lifetime: Duration,
-    /// Whether the repetition of a lost packet would still be in time.
-    pub is_repairable: bool,
 }
 
 impl ParallelBatch {
@@ -53,7 +51,6 @@ impl ParallelBatch {
         (!out.is_empty()).then(|| Self {
             bytes: out.split().freeze(),
             lifetime: CONTROL_LIFETIME,
-            is_repairable: true,
         })
     }
 }
@@ -195,7 +192,6 @@ impl Forward {
                 batches.push(ParallelBatch {
                     bytes: out.split().freeze(),
                     lifetime: deadline.since(now) + GRACE,
-                    is_repairable,
                 });
             }
         }

@@ -89,15 +89,10 @@ impl TimedSender {
 
     fn poll_batches(&mut self, cx: &mut Context<'_>, pacer: &mut Pacer) -> Poll<()> {
         while let Some(batch) = self.batches.front_mut() {
-            let is_sent = self.writer.is_none()
-                && !batch.is_repairable
-                && self.transport.send_datagram(&batch.bytes);
-            if !is_sent {
-                let writer = self
-                    .writer
-                    .get_or_insert_with(|| self.transport.open(batch.lifetime));
-                ready!(write(cx, writer, &mut batch.bytes, pacer));
-            }
+            let writer = self
+                .writer
+                .get_or_insert_with(|| self.transport.open(batch.lifetime));
+            ready!(write(cx, writer, &mut batch.bytes, pacer));
 
             self.writer = None;
             self.batches.pop_front();

@@ -33,6 +33,4 @@ pub struct TimedBatch {
     pub bytes: Bytes,
     /// The time after which they are useless.
     pub lifetime: Duration,
-    /// Whether a lost packet can be repeated in time. Otherwise a datagram is better.
-    pub is_repairable: bool,
 }

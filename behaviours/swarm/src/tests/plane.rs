@@ -152,7 +152,6 @@ impl Plane for TestPlane {
             out.push_back(TimedBatch {
                 bytes: bytes.freeze(),
                 lifetime: Duration::from_secs(1),
-                is_repairable: state.batches.is_multiple_of(2),
             });
         }
 

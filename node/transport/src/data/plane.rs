@@ -87,7 +87,6 @@ impl Plane for Data {
             out.push_back(TimedBatch {
                 bytes: batch.bytes,
                 lifetime: batch.lifetime,
-                is_repairable: batch.is_repairable,
             });
         }
 
