@@ -18,6 +18,9 @@ const WINDOW_MAX: f64 = 64e6;
 /// Only whole packets leave, which matters in a small window.
 const PACKET_BYTES: f64 = 1_500.0;
 
+/// Added to each congested window, so that a slow connection catches up with the others.
+const BONUS_BYTES: f64 = 0.75 * PACKET_BYTES;
+
 /// A connection that has less of its window in flight is limited by its program.
 const USED_SHARE_MIN: f64 = 0.7;
 
@@ -130,7 +133,7 @@ impl Controller {
 
     fn end_round(&mut self, now: Time) {
         let round = std::mem::replace(&mut self.round, Round::new(now));
-        self.delays.on_round(&round);
+        self.delays.on_round(now, &round);
         self.loss.add(&round);
 
         let is_lossy =
@@ -156,7 +159,7 @@ impl Controller {
             (self.caution - CAUTION_STEP).max(0.0)
         };
         let cautious = GAIN_OVERLOADED * self.bytes_in(self.delays.base());
-        let usual = self.usual_window(now);
+        let usual = self.usual_window(now, &round);
         self.window = usual - self.caution * (usual - cautious).max(0.0);
     }
 
@@ -170,9 +173,16 @@ impl Controller {
         round.rtt_min > self.delays.base() + allowance / 3
     }
 
-    fn usual_window(&self, now: Time) -> f64 {
+    fn usual_window(&self, now: Time, round: &Round) -> f64 {
+        // The best samples of many connections add up to more than their line carries.
+        let rate = if self.delays.is_crowded(round) {
+            self.mean_rate()
+        } else {
+            self.rate()
+        };
+
         let base = self.delays.base();
-        let congested = self.bytes_in(base + self.delays.allowance()) + PACKET_BYTES / 2.0;
+        let congested = rate * (base + self.delays.allowance()).as_secs_f64() + BONUS_BYTES;
         let free = self.bytes_in(base.mul_f64(GAIN_FREE) + QUEUE_MARGIN);
         let free = free.max(Self::FIRST_WINDOW as f64);
 
@@ -192,6 +202,11 @@ impl Controller {
 
     fn rate(&self) -> f64 {
         self.rates.into_iter().fold(0.0, f64::max)
+    }
+
+    fn mean_rate(&self) -> f64 {
+        let samples = self.rates.iter().filter(|&&rate| rate > 0.0).count();
+        self.rates.iter().sum::<f64>() / samples.max(1) as f64
     }
 }
 

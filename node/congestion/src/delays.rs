@@ -20,22 +20,28 @@ pub(crate) const QUEUE_MARGIN: Duration = Duration::from_millis(15);
 /// A shorter queue cannot be told from jitter.
 pub(crate) const QUEUE_MIN: Duration = Duration::from_millis(5);
 
+/// TCP overflows a buffer again within this time.
+const OVERFLOW_MEMORY: Duration = Duration::from_secs(15);
+
+/// In a longer buffer, TCP takes its share without help.
+const SHORT_BUFFER_ALLOWANCES: u32 = 4;
+
 #[derive(Clone, Debug)]
 pub(crate) struct PathDelays {
     base: Option<Duration>,
     /// Unlike the base, this never includes the queue of another program that started later.
     least_ever: Duration,
     period_number: u64,
-    /// The newest is first.
-    periods: [PeriodSummary; 3],
+    overflow: Option<BufferOverflow>,
     measurement: Option<BaseMeasurement>,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-struct PeriodSummary {
-    /// The highest mean round trip of a round.
-    peak: Duration,
-    has_loss: bool,
+/// What the recent losses show about the buffer.
+#[derive(Clone, Copy, Debug)]
+struct BufferOverflow {
+    last_at: Time,
+    /// The smoothed round trip at a loss. A maximum would count each stall of the machine.
+    rtt: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +57,7 @@ impl PathDelays {
             base: None,
             least_ever: Duration::MAX,
             period_number: now.as_micros() / PERIOD_MICROS,
-            periods: Default::default(),
+            overflow: None,
             measurement: None,
         }
     }
@@ -64,8 +70,6 @@ impl PathDelays {
         let period_number = now.as_micros() / PERIOD_MICROS;
         if period_number > self.period_number {
             self.period_number = period_number;
-            self.periods.rotate_right(1);
-            self.periods[0] = PeriodSummary::default();
             self.measurement.get_or_insert(BaseMeasurement {
                 until: now + rtt.max(MEASUREMENT_MIN),
                 rtt_min: rtt,
@@ -81,10 +85,18 @@ impl PathDelays {
         }
     }
 
-    pub(crate) fn on_round(&mut self, round: &Round) {
-        let period = &mut self.periods[0];
-        period.peak = period.peak.max(round.rtt_mean());
-        period.has_loss |= round.lost_bytes > 0.0;
+    pub(crate) fn on_round(&mut self, now: Time, round: &Round) {
+        self.overflow
+            .take_if(|overflow| now.since(overflow.last_at) > OVERFLOW_MEMORY);
+
+        if round.lost_bytes > 0.0 {
+            let sample = round.rtt_mean();
+            let earlier = self.overflow.map_or(sample, |overflow| overflow.rtt);
+            self.overflow = Some(BufferOverflow {
+                last_at: now,
+                rtt: (3 * earlier + sample) / 4,
+            });
+        }
     }
 
     /// The least round trip since the last measurement.
@@ -103,14 +115,19 @@ impl PathDelays {
     }
 
     /// The queue to aim at. A loss may mean that the buffer is short, and TCP beside us would
-    /// starve if we filled it. So we then take only half of the longest queue that we have seen.
+    /// starve if we filled it. So we then take only half of the queue at which losses occur.
     pub(crate) fn allowance(&self) -> Duration {
-        if !self.periods.iter().any(|period| period.has_loss) {
-            return self.allowance_max();
-        }
+        let half = self.buffer().map_or(Duration::MAX, |buffer| buffer / 2);
+        half.clamp(QUEUE_MIN, self.allowance_max())
+    }
 
-        let peak = self.periods.iter().map(|period| period.peak).max();
-        let buffer = peak.unwrap_or_default().saturating_sub(self.least_ever);
-        (buffer / 2).clamp(QUEUE_MIN, self.allowance_max())
+    /// Whether a queue stood in a short buffer during the whole round.
+    pub(crate) fn is_crowded(&self, round: &Round) -> bool {
+        let is_short = |buffer| buffer < SHORT_BUFFER_ALLOWANCES * self.allowance_max();
+        self.buffer().is_some_and(is_short) && round.rtt_min > self.base() + self.allowance() / 2
+    }
+
+    fn buffer(&self) -> Option<Duration> {
+        Some(self.overflow?.rtt.saturating_sub(self.least_ever))
     }
 }

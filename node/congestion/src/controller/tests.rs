@@ -58,6 +58,21 @@ fn heavy_loss_lowers_a_window_that_the_program_never_fills() {
 }
 
 #[test]
+fn stall_does_not_make_a_short_buffer_look_long() {
+    let mut path = Path::after_a_megabyte_per_second();
+    path.deliver_late(100_000, Duration::from_millis(300));
+    for _ in 0..12 {
+        path.controller.on_loss(1_400);
+        path.deliver_late(120_000, Duration::from_millis(20));
+    }
+
+    assert_eq!(
+        path.controller.delays.allowance(),
+        Duration::from_millis(10)
+    );
+}
+
+#[test]
 fn window_stays_within_bounds_for_any_input() {
     let mut rng = Seed::new(test_seed(1)).rng();
     let mut now = Time::ZERO;
@@ -95,8 +110,12 @@ impl Path {
 
     /// One round without a queue.
     fn deliver(&mut self, bytes: u64) {
+        self.deliver_late(bytes, Duration::ZERO);
+    }
+
+    fn deliver_late(&mut self, bytes: u64, queue: Duration) {
         let sent_at = self.now;
-        self.now = sent_at + RTT;
+        self.now = sent_at + RTT + queue;
         self.controller.on_ack(self.now, Ack { sent_at, bytes });
     }
 }

@@ -43,7 +43,10 @@ struct RateController {
 
 impl ControllerFactory for RateControllers {
     fn build(self: Arc<Self>, now: Instant, _mtu: u16) -> Box<dyn congestion::Controller> {
-        let created_at = Time::ZERO + UNIX_EPOCH.elapsed().unwrap_or_default();
+        // quinn reads `now` before it starts TLS, which can take long the first time.
+        let wall_clock = UNIX_EPOCH.elapsed().unwrap_or_default();
+        let created_at = Time::ZERO + wall_clock.saturating_sub(now.elapsed());
+
         Box::new(RateController {
             controller: Controller::new(created_at),
             acked_bytes: Arc::default(),
