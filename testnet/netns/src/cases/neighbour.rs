@@ -16,7 +16,8 @@ use crate::{Bed, Home, Line, Nat, sandbox, sharing::FORWARD_PORT, traffic::ENDLE
 const PEERS: u8 = 12;
 const UPLOAD_PORT: u16 = 7_001;
 
-const RATES_MBIT_PER_S: [u32; 3] = [200, 20, 1];
+/// Ascending, because the rest of a faster download would fill a slow line unseen.
+const RATES_MBIT_PER_S: [u32; 3] = [1, 20, 200];
 
 /// Half of the round trip, and five times as much.
 const QUEUES_MS: [u32; 2] = [20, 200];

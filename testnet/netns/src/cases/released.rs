@@ -137,7 +137,7 @@ pub(super) async fn tunnel_relay(bed: &mut Bed, _: Duration) -> anyhow::Result<D
 }
 
 /// Only UDP passes between the homes. Returns the longest time until a pair has exchanged a file
-/// and has a direct connection. The first release makes no reservations, so it only dials.
+/// and has a direct connection.
 pub(super) async fn punch(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
     bed.net.core.nft(
         "table inet apart {
@@ -150,23 +150,15 @@ pub(super) async fn punch(bed: &mut Bed, limit: Duration) -> anyhow::Result<Dura
     let releases = [
         ("c1", unpack(Release::THIRD)?),
         ("d1", unpack(Release::SECOND)?),
-        ("e1", unpack(Release::FIRST)?),
     ];
-    let homes = ["a", "b", "c", "d", "e"].map(|name| Home::new(name, SamePort, 1));
+    let homes = ["a", "b", "c", "d", "e", "f"].map(|name| Home::new(name, SamePort, 1));
     bed.build(1, Line::V4, &homes)?;
     bed.start("p1", Start::default()).await?;
 
     // The first two releases offer only the transport over which a peer has seen them.
-    let over_quic = format!(
-        "--bootstrap=/ip4/{}/udp/4801/quic-v1",
-        bed.net.address("p1", true)?
-    );
-    for host in ["a1", "b1", "c1", "d1", "e1"] {
-        // The first release must not found the tree at home, which is a miss of `released`.
-        if host == "e1" {
-            bed.ready().await?;
-        }
-
+    let relay = format!("/ip4/{}/udp/4801/quic-v1", bed.net.address("p1", true)?);
+    let over_quic = format!("--bootstrap={relay}");
+    for host in ["a1", "b1", "c1", "d1"] {
         let release = releases.iter().find(|(at, _)| *at == host);
         let start = Start {
             program: release.map(|(_, program)| program.clone()),
@@ -181,27 +173,60 @@ pub(super) async fn punch(bed: &mut Bed, limit: Duration) -> anyhow::Result<Dura
 
     let mut slowest = Duration::ZERO;
     for (released, _) in releases {
-        let pairs = [("a1", released), (released, "b1")];
-        for (from, to) in pairs.into_iter().filter(|&(from, _)| from != "e1") {
+        for (from, to) in [("a1", released), (released, "b1")] {
             let begun = Instant::now();
             bed.send(from, &[to], MB, limit).await?;
 
-            let address = format!("{}/udp/", bed.net.address(from, true)?);
-            let direct = poll_for(scaled(limit), async || {
-                bed.opus(to, "peers --json --socket socket")
-                    .await
-                    .ok()?
-                    .find(&address)
-            });
-            direct
-                .await
-                .with_context(|| format!("{to} has no direct connection to {from}"))?;
+            await_direct(bed, to, from, limit).await?;
             slowest = slowest.max(begun.elapsed());
         }
     }
 
+    punch_first_release(bed, &relay, limit).await?;
+
     bed.ensure_no_ban()?;
     Ok(slowest)
+}
+
+/// The first release dials no circuits, and neither seeks nor announces one. So both ends get its
+/// circuit as a flag.
+async fn punch_first_release(bed: &mut Bed, relay: &str, limit: Duration) -> anyhow::Result<()> {
+    let relay_id = bed
+        .status("p1")
+        .await
+        .context("p1 does not answer")?
+        .peer_id;
+    let circuit = format!("{relay}/p2p/{relay_id}/p2p-circuit");
+    let released = Start::from(&[])
+        .run_by(unpack(Release::FIRST)?)
+        .with("--listen=/ip4/0.0.0.0/udp/4801/quic-v1")
+        .with(format!("--listen={circuit}"));
+    bed.start("e1", released).await?;
+    bed.relayed("e1", limit).await?;
+
+    let id = bed
+        .status("e1")
+        .await
+        .context("e1 does not answer")?
+        .peer_id;
+    let new = Start::from(&[])
+        .with(format!("--bootstrap={relay}/p2p/{relay_id}"))
+        .with(format!("--bootstrap={circuit}/p2p/{id}"));
+    bed.start("f1", new).await?;
+
+    await_direct(bed, "e1", "f1", limit).await
+}
+
+async fn await_direct(bed: &Bed, host: &str, peer: &str, limit: Duration) -> anyhow::Result<()> {
+    let address = format!("{}/udp/", bed.net.address(peer, true)?);
+    let direct = poll_for(scaled(limit), async || {
+        let peers = bed.opus(host, "peers --json --socket socket").await.ok()?;
+        peers.contains(&address).then_some(())
+    });
+
+    direct
+        .await
+        .with_context(|| format!("{host} has no direct connection to {peer}"))
 }
 
 /// Unpacks a released node, and returns its path.
