@@ -96,6 +96,10 @@ pub(crate) async fn serve<H: Handler>(
         let Some(admitted) = options.admission.admit(from.ip()) else {
             continue;
         };
+        if !from.ip().to_canonical().is_loopback() {
+            crate::sys::prefer_bbr(&stream);
+        }
+
         let caller = Arc::new(Caller::new(from.ip().to_canonical()));
         let socket = Socket::new(stream, Arc::clone(&caller), Arc::clone(&options.uplink));
         let (handler, tls) = (Arc::clone(&handler), options.tls.clone());
