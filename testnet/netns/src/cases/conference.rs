@@ -109,9 +109,19 @@ async fn build(bed: &mut Bed) -> anyhow::Result<()> {
         bed.net.set_download(site, down * 1_000)?;
         bed.net.fault(site, LOSS)?;
     }
-    for host in RELAYS.into_iter().chain([SOURCE]) {
+
+    let mut source = Start::from(&RELAYS[..2]);
+    if let Ok(rate) = std::env::var("OPUS_VENUE_MBIT") {
+        let rate: u16 = rate.parse().context("OPUS_VENUE_MBIT must be a number")?;
+        bed.net.set_upload("venue", Some(1_000 * u32::from(rate)))?;
+        source = source.with(format!("--set=limits.up={rate}Mbit/s"));
+    }
+
+    for host in RELAYS {
         bed.start(host, Start::from(&RELAYS[..2])).await?;
     }
+    bed.start(SOURCE, source).await?;
+
     bed.ready().await
 }
 
