@@ -148,6 +148,8 @@ impl Site {
                 tries: 0,
             };
             self.request_admission(now, overlay);
+        } else {
+            membership.on_root_address(&mut self.ctx, &root);
         }
     }
 

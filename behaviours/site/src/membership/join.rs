@@ -60,6 +60,17 @@ impl Membership {
         is_unanswered
     }
 
+    /// Repeats a pending join at once if the root has a new address, such as its first circuit.
+    pub(crate) fn on_root_address(&mut self, ctx: &mut Ctx, announced: &Contact) {
+        if let Phase::Joining { root, .. } = &mut self.phase
+            && root.id == announced.id
+            && root != announced
+        {
+            root.clone_from(announced);
+            self.reach_root(ctx);
+        }
+    }
+
     /// Returns whether this node's last join went through `peer`.
     pub(crate) fn has_asked_proxy(&self, peer: NodeId) -> bool {
         self.registration.route == JoinRoute::Proxy(peer)
