@@ -125,6 +125,10 @@ impl LineMeter {
         self.queueing
     }
 
+    pub(crate) fn has_queue(&self, now: Time) -> bool {
+        self.is_active(now) && self.queueing() > pace::target(self.estimator.packet_rate(now))
+    }
+
     pub(crate) fn is_full(&self, now: Time) -> bool {
         self.estimator.is_full(now)
     }

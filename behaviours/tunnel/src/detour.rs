@@ -45,6 +45,9 @@ const RETURN_AFTER: Duration = Duration::from_secs(30);
 /// Time after bulk data in which its queue may still show in the round trip.
 const BULK_MEMORY: Duration = Duration::from_secs(3);
 
+/// Time after a transfer's queue in which its overflow still shows as loss.
+const CONGESTION_MEMORY: Duration = Duration::from_secs(5);
+
 #[derive(Debug)]
 pub(crate) struct Detours<Id> {
     /// The connections that are being measured.
@@ -54,6 +57,8 @@ pub(crate) struct Detours<Id> {
     chosen: Option<ChosenCircuit<Id>>,
     bulk_progress: u64,
     bulk_until: Time,
+    /// Until then, loss and delay may stem from the line of either end.
+    congested_until: Time,
 }
 
 #[derive(Debug, Default)]
@@ -90,6 +95,7 @@ impl<Id> Default for Detours<Id> {
             chosen: None,
             bulk_progress: 0,
             bulk_until: Time::ZERO,
+            congested_until: Time::ZERO,
         }
     }
 }
@@ -131,7 +137,9 @@ impl<Id: Copy + Ord> Detours<Id> {
         let limit = self.rtt_limit(now, session, own, current);
         let is_slow = self.least(current.id).is_some_and(|rtt| rtt > limit);
         let is_tolerated = self.tolerated.is_lossy && now < self.tolerated.until;
+        let is_congested = self.is_congested(now, own.has_line_queue || peer.has_line_queue);
         if session.is_used()
+            && !is_congested
             && own.relay_rtt.is_some()
             && (is_slow || (is_lossy && !is_tolerated))
             && self.chosen().is_none_or(|id| id == current.id)
@@ -172,6 +180,15 @@ impl<Id: Copy + Ord> Detours<Id> {
 
     pub(crate) fn is_measuring(&self) -> bool {
         !self.probes.is_empty()
+    }
+
+    /// A search would only add handshakes and repeated frames to a full line.
+    fn is_congested(&mut self, now: Time, has_line_queue: bool) -> bool {
+        if has_line_queue && now < self.bulk_until {
+            self.congested_until = now + CONGESTION_MEMORY;
+        }
+
+        has_line_queue || now < self.congested_until
     }
 
     /// The round trip above which the current connection is slow.

@@ -9,6 +9,8 @@ pub struct PathOutlook {
     pub is_direct_lossy: bool,
     /// The same for the way to the relays of all circuits, which points to this node's own line.
     pub is_relay_lossy: bool,
+    /// Whether this node's own line has a queue, which no detour avoids.
+    pub has_line_queue: bool,
     /// The round trip to the nearest circuit relay other than the peer.
     pub relay_rtt: Option<Duration>,
 }
@@ -33,6 +35,7 @@ impl PathReport {
             outlook: PathOutlook {
                 is_direct_lossy: flags & 1 != 0,
                 is_relay_lossy: flags & 2 != 0,
+                has_line_queue: flags & 16 != 0,
                 relay_rtt,
             },
             seeks_detour: flags & 4 != 0,
@@ -45,6 +48,7 @@ impl PathReport {
             | u8::from(self.outlook.is_relay_lossy) << 1
             | u8::from(self.seeks_detour) << 2
             | u8::from(self.takes_datagrams) << 3
+            | u8::from(self.outlook.has_line_queue) << 4
     }
 
     pub(crate) fn relay_rtt_ms(self) -> u64 {
@@ -61,7 +65,7 @@ mod tests {
 
     #[test]
     fn every_report_survives_encoding() {
-        for flags in 0..16 {
+        for flags in 0..32 {
             for ms in [0, 30, u64::MAX] {
                 let report = PathReport::decode(flags, ms);
                 assert_eq!((report.flags(), report.relay_rtt_ms()), (flags, ms));

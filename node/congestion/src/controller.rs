@@ -140,7 +140,10 @@ impl Controller {
             round.is_marked || (round.lost_bytes > 0.0 && self.loss.share() > HEAVY_LOSS);
         let is_strained = is_lossy || self.has_queue(now, &round);
         let in_flight = round.bytes_in_flight(now);
-        let is_full = in_flight >= USED_SHARE_MIN * (self.window - PACKET_BYTES);
+        // On a slow line, a small part of the first window overflows the buffer.
+        let overflows =
+            is_lossy && in_flight > WINDOW_MIN && self.delays.has_standing_queue(&round);
+        let is_full = overflows || in_flight >= USED_SHARE_MIN * (self.window - PACKET_BYTES);
         if is_full && is_strained {
             self.congested_at = Some(now);
         }

@@ -127,6 +127,11 @@ impl PathDelays {
         self.buffer().is_some_and(is_short) && round.rtt_min > self.base() + self.allowance() / 2
     }
 
+    /// Whether all packets of the round met a queue, even one that the base includes.
+    pub(crate) fn has_standing_queue(&self, round: &Round) -> bool {
+        round.rtt_min.saturating_sub(self.least_ever) > 2 * QUEUE_MIN
+    }
+
     fn buffer(&self) -> Option<Duration> {
         Some(self.overflow?.rtt.saturating_sub(self.least_ever))
     }

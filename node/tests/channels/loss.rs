@@ -179,10 +179,7 @@ async fn measure(
 /// TCP has no remedy. A loss delays the frames of about a round trip, and no others.
 pub(crate) async fn assert_tcp_recovers(link: Link, wire: &impl AsyncFn(&Multiaddr) -> Wire) {
     for rate @ (every_ms, length) in RATES {
-        let late = measure(link, Remedies::ParallelStreams, rate, wire)
-            .await
-            .late as f64
-            / FRAMES as f64;
+        let late = measure(link, Remedies::None, rate, wire).await.late as f64 / FRAMES as f64;
         eprintln!(
             "Tcp, {} frames/s of {length} B: {:.1} % late",
             1_000 / every_ms,

@@ -53,6 +53,11 @@ impl Forward {
         (estimate.bytes_per_s > 0 || self.peers.measured().next().is_some()).then_some(estimate)
     }
 
+    /// Whether packets to all peers wait in a queue, whoever has filled it.
+    pub fn has_line_queue(&self, now: Time) -> bool {
+        self.line.has_queue(now)
+    }
+
     /// Whether frames have waited for the line within the last seconds.
     pub fn is_line_full(&self, now: Time) -> bool {
         self.line.is_full(now)

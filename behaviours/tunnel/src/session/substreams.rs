@@ -182,7 +182,7 @@ impl Session {
             }
         }
         if slot == Slot::URGENT {
-            // Stripes have no pings, so they stay on the connection of this lane.
+            // The stripes of released nodes have no pings, so they stay on this lane's connection.
             Slot::stripes().for_each(|stripe| self.clear_slot(stripe));
             self.datagrams.end_unordered();
             self.datagrams.restart();

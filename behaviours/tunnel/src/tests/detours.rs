@@ -6,6 +6,7 @@ use crate::PathOutlook;
 const GOOD: PathOutlook = PathOutlook {
     is_direct_lossy: false,
     is_relay_lossy: false,
+    has_line_queue: false,
     relay_rtt: Some(Duration::from_millis(40)),
 };
 const LOSSY: PathOutlook = PathOutlook {
@@ -63,6 +64,24 @@ fn good_path_and_lossy_line_cause_no_search() {
 
         pair.run(60_000);
         assert_eq!(pair.ends[0].actions, []);
+    }
+}
+
+#[test]
+fn search_waits_for_the_end_of_a_queue_on_either_line() {
+    for end in 0..2 {
+        let (mut pair, ..) = with_neighbours();
+        pair.ends[end].paths.set_outlook(PathOutlook {
+            has_line_queue: true,
+            ..LOSSY
+        });
+
+        pair.run(30_000);
+        assert!(!pair.ends[0].actions.contains(&PathAction::Detour));
+
+        pair.ends[end].paths.set_outlook(LOSSY);
+        pair.run(4_000);
+        assert!(pair.ends[0].actions.contains(&PathAction::Detour));
     }
 }
 

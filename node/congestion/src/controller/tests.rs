@@ -58,6 +58,22 @@ fn heavy_loss_lowers_a_window_that_the_program_never_fills() {
 }
 
 #[test]
+fn thin_flow_yields_to_heavy_loss_only_behind_a_queue() {
+    let window_behind = |queue_ms| {
+        let mut path = Path::after_a_megabyte_per_second();
+        for _ in 0..30 {
+            path.controller.on_loss(8_000);
+            path.deliver_late(8_000, Duration::from_millis(queue_ms));
+        }
+
+        path.controller.window()
+    };
+
+    assert!(window_behind(20) < 8_000);
+    assert!(window_behind(0) > Controller::FIRST_WINDOW);
+}
+
+#[test]
 fn stall_does_not_make_a_short_buffer_look_long() {
     let mut path = Path::after_a_megabyte_per_second();
     path.deliver_late(100_000, Duration::from_millis(300));

@@ -114,6 +114,10 @@ impl PathControl<'_> {
         PathOutlook {
             is_direct_lossy: is_lossy(id),
             is_relay_lossy: !in_use.is_empty() && in_use.into_iter().all(is_lossy),
+            has_line_queue: self
+                .ctx
+                .data
+                .inspect(|forward| forward.has_line_queue(self.ctx.now())),
             relay_rtt: relays.filter_map(|(_, state)| state.ping_min).min(),
         }
     }
