@@ -37,6 +37,8 @@ const CALM_INTERVAL: Duration = Duration::from_secs(2);
 const IDLE_AFTER: Duration = Duration::from_secs(3);
 /// Traffic other than frames that starts a measurement, bytes per second.
 const OTHER_RATE_MIN: u64 = 32_000;
+/// A queue that jitter does not explain, and that even a short buffer holds.
+const QUEUE_EVIDENT: Duration = Duration::from_millis(15);
 /// Duration of a trial. The pace can grow fiftyfold in this time.
 const TRIAL_TIME: Duration = Duration::from_secs(4);
 /// The same for a trial that has found a queue but not the rate. A lower rate takes more samples.
@@ -126,7 +128,7 @@ impl LineMeter {
     }
 
     pub(crate) fn has_queue(&self, now: Time) -> bool {
-        self.is_active(now) && self.queueing() > pace::target(self.estimator.packet_rate(now))
+        self.is_active(now) && self.queueing > QUEUE_EVIDENT
     }
 
     pub(crate) fn is_full(&self, now: Time) -> bool {

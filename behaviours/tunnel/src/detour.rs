@@ -45,8 +45,11 @@ const RETURN_AFTER: Duration = Duration::from_secs(30);
 /// Time after bulk data in which its queue may still show in the round trip.
 const BULK_MEMORY: Duration = Duration::from_secs(3);
 
-/// Time after a transfer's queue in which its overflow still shows as loss.
-const CONGESTION_MEMORY: Duration = Duration::from_secs(5);
+/// Time after a line's queue in which it still shows as delay and loss.
+const CONGESTION_MEMORY: Duration = Duration::from_secs(3);
+
+/// Time in which an end finds out that a new delay is the queue of its own line.
+const SLOW_PATIENCE: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) struct Detours<Id> {
@@ -59,6 +62,7 @@ pub(crate) struct Detours<Id> {
     bulk_until: Time,
     /// Until then, loss and delay may stem from the line of either end.
     congested_until: Time,
+    slow_since: Option<Time>,
 }
 
 #[derive(Debug, Default)]
@@ -96,6 +100,7 @@ impl<Id> Default for Detours<Id> {
             bulk_progress: 0,
             bulk_until: Time::ZERO,
             congested_until: Time::ZERO,
+            slow_since: None,
         }
     }
 }
@@ -135,11 +140,21 @@ impl<Id: Copy + Ord> Detours<Id> {
         );
 
         let limit = self.rtt_limit(now, session, own, current);
-        let is_slow = self.least(current.id).is_some_and(|rtt| rtt > limit);
+        let exceeds_limit = self.least(current.id).is_some_and(|rtt| rtt > limit);
+        self.slow_since = exceeds_limit.then(|| self.slow_since.unwrap_or(now));
+        let is_slow = self
+            .slow_since
+            .is_some_and(|at| now.since(at) >= SLOW_PATIENCE);
+
+        if own.has_line_queue || peer.has_line_queue {
+            self.congested_until = now + CONGESTION_MEMORY;
+        }
+
         let is_tolerated = self.tolerated.is_lossy && now < self.tolerated.until;
-        let is_congested = self.is_congested(now, own.has_line_queue || peer.has_line_queue);
-        if session.is_used()
-            && !is_congested
+        if now < self.congested_until {
+            // A search would only add handshakes and repeated frames to a full line.
+            self.seeks_until = None;
+        } else if session.is_used()
             && own.relay_rtt.is_some()
             && (is_slow || (is_lossy && !is_tolerated))
             && self.chosen().is_none_or(|id| id == current.id)
@@ -180,15 +195,6 @@ impl<Id: Copy + Ord> Detours<Id> {
 
     pub(crate) fn is_measuring(&self) -> bool {
         !self.probes.is_empty()
-    }
-
-    /// A search would only add handshakes and repeated frames to a full line.
-    fn is_congested(&mut self, now: Time, has_line_queue: bool) -> bool {
-        if has_line_queue && now < self.bulk_until {
-            self.congested_until = now + CONGESTION_MEMORY;
-        }
-
-        has_line_queue || now < self.congested_until
     }
 
     /// The round trip above which the current connection is slow.

@@ -80,7 +80,7 @@ fn search_waits_for_the_end_of_a_queue_on_either_line() {
         assert!(!pair.ends[0].actions.contains(&PathAction::Detour));
 
         pair.ends[end].paths.set_outlook(LOSSY);
-        pair.run(4_000);
+        pair.run(7_000);
         assert!(pair.ends[0].actions.contains(&PathAction::Detour));
     }
 }
