@@ -112,8 +112,9 @@ async fn build(bed: &mut Bed) -> anyhow::Result<()> {
 
     let mut source = Start::from(&RELAYS[..2]);
     if let Ok(rate) = std::env::var("OPUS_VENUE_MBIT") {
-        let rate: u16 = rate.parse().context("OPUS_VENUE_MBIT must be a number")?;
-        bed.net.set_upload("venue", Some(1_000 * u32::from(rate)))?;
+        let rate: std::num::NonZeroU16 = rate.parse().context("OPUS_VENUE_MBIT must be above 0")?;
+        bed.net
+            .set_upload("venue", Some(1_000 * u32::from(rate.get())))?;
         source = source.with(format!("--set=limits.up={rate}Mbit/s"));
     }
 
