@@ -33,7 +33,7 @@ pub(crate) fn prefer_bbr(stream: &tokio::net::TcpStream) {
             tracing::info!(
                 %error,
                 "viewers on lossy lines may stall; \
-                 run `sysctl net.ipv4.tcp_congestion_control=bbr`"
+                 run `modprobe tcp_bbr`, and add bbr to net.ipv4.tcp_allowed_congestion_control"
             );
         });
     }
