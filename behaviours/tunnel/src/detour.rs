@@ -49,7 +49,7 @@ const BULK_MEMORY: Duration = Duration::from_secs(3);
 const CONGESTION_MEMORY: Duration = Duration::from_secs(3);
 
 /// Time in which an end finds out that a new delay is the queue of its own line.
-const SLOW_PATIENCE: Duration = Duration::from_secs(2);
+const SLOW_PATIENCE: Duration = Duration::from_millis(2_500);
 
 #[derive(Debug)]
 pub(crate) struct Detours<Id> {
@@ -141,10 +141,12 @@ impl<Id: Copy + Ord> Detours<Id> {
 
         let limit = self.rtt_limit(now, session, own, current);
         let exceeds_limit = self.least(current.id).is_some_and(|rtt| rtt > limit);
-        self.slow_since = exceeds_limit.then(|| self.slow_since.unwrap_or(now));
-        let is_slow = self
-            .slow_since
-            .is_some_and(|at| now.since(at) >= SLOW_PATIENCE);
+        let is_suspect = session.is_used() && session.round_trip() > limit;
+        self.slow_since = (is_suspect || exceeds_limit).then(|| self.slow_since.unwrap_or(now));
+        let is_slow = exceeds_limit
+            && self
+                .slow_since
+                .is_some_and(|at| now.since(at) >= SLOW_PATIENCE);
 
         if own.has_line_queue || peer.has_line_queue {
             self.congested_until = now + CONGESTION_MEMORY;
@@ -163,7 +165,6 @@ impl<Id: Copy + Ord> Detours<Id> {
         }
         self.review_search(now, current, is_lossy, connections);
 
-        let is_suspect = session.is_used() && session.round_trip() > limit;
         let mut measured = connections.to_vec();
         measured.retain(|on| {
             let is_candidate = self.is_seeking() && on.carrier == Carrier::Circuit;

@@ -228,7 +228,11 @@ impl<Id: Copy + Ord> Paths<Id> {
             self.detours = Detours::default();
         }
 
-        if self.detours.is_seeking() || session.peer_report().seeks_detour {
+        // A good spare circuit prevents a search, so the lanes must leave a lossy one without that.
+        let circuits = connections
+            .iter()
+            .filter(|on| on.carrier == Carrier::Circuit);
+        if circuits.count() > 1 && !self.outlook.has_line_queue {
             actions.push(PathAction::CloseLossy);
         }
 

@@ -113,7 +113,19 @@ fn lossy_relay_at_either_end_causes_a_search() {
 
         pair.run(4_000);
         assert!(pair.ends[0].actions.contains(&PathAction::Detour));
-        assert!(pair.ends[end].actions.contains(&PathAction::CloseLossy));
+    }
+}
+
+#[test]
+fn spare_circuit_replaces_a_lossy_one_without_a_search() {
+    let (mut pair, ..) = connected(Carrier::Circuit, 10);
+    pair.run(2_000);
+    assert!(!pair.ends[0].actions.contains(&PathAction::CloseLossy));
+
+    pair.connect(Carrier::Circuit, 10, 40);
+    pair.run(2_000);
+    for end in &pair.ends {
+        assert!(end.actions.contains(&PathAction::CloseLossy));
     }
 }
 

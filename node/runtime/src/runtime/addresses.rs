@@ -176,6 +176,11 @@ impl Addresses {
                 relay.peer != peer && !self.circuits.relays().contains(&relay.peer)
             });
 
+            // If all are lossy, the cause is this node's line, and any of them may bypass a dead path.
+            if !relays.iter().all(|relay| ctx.is_lossy(relay.peer)) {
+                relays.retain(|relay| !ctx.is_lossy(relay.peer));
+            }
+
             self.detours.reserve(
                 ctx,
                 relays

@@ -52,6 +52,11 @@ pub trait Correction: 'static {
         None
     }
 
+    /// The remote address of an inbound connection, as the behaviour's handler sees it.
+    fn inbound_address(_: PeerId, remote: &Multiaddr) -> Multiaddr {
+        remote.clone()
+    }
+
     /// Whether the behaviour receives the events of this connection.
     fn hears(&self, _: ConnectionId) -> bool {
         true
@@ -119,8 +124,12 @@ impl<C: Correction> NetworkBehaviour for Corrected<C> {
         local: &Multiaddr,
         remote: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        self.inner
-            .handle_established_inbound_connection(id, peer, local, remote)
+        self.inner.handle_established_inbound_connection(
+            id,
+            peer,
+            local,
+            &C::inbound_address(peer, remote),
+        )
     }
 
     fn handle_pending_outbound_connection(

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use libp2p::{
-    PeerId, relay,
+    Multiaddr, PeerId, relay,
     swarm::{
         ConnectionId, FromSwarm, NetworkBehaviour, NotifyHandler, ToSwarm,
         behaviour::{ConnectionClosed, ConnectionEstablished},
@@ -80,6 +80,12 @@ impl Correction for QuicFirst {
         false
     }
 
+    /// Inbound circuits inherit this address, and would not name a relay that has dialled us.
+    fn inbound_address(peer: PeerId, remote: &Multiaddr) -> Multiaddr {
+        let (Ok(address) | Err(address)) = remote.clone().with_p2p(peer);
+        address
+    }
+
     fn hears(&self, connection: ConnectionId) -> bool {
         !self.released.contains(&connection)
     }
@@ -120,4 +126,22 @@ fn move_to_back(client: &mut relay::client::Behaviour, up: ConnectionEstablished
         remaining_established: 1,
     }));
     client.on_swarm_event(FromSwarm::ConnectionEstablished(up));
+}
+
+#[cfg(test)]
+mod tests {
+    use libp2p::multiaddr::Protocol;
+
+    use super::*;
+    use crate::net::addr::relay_of;
+
+    #[test]
+    fn circuit_names_a_relay_that_has_dialled_us() {
+        let relay = PeerId::random();
+        let remote = "/ip4/192.0.2.1/udp/4801/quic-v1".parse().unwrap();
+
+        let circuit = QuicFirst::inbound_address(relay, &remote).with(Protocol::P2pCircuit);
+
+        assert_eq!(relay_of(&circuit), Some(relay));
+    }
 }
