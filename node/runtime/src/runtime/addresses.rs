@@ -176,7 +176,7 @@ impl Addresses {
                 relay.peer != peer && !self.circuits.relays().contains(&relay.peer)
             });
 
-            // If all are lossy, the cause is this node's line, and any of them may bypass a dead path.
+            // If all are lossy, this node's line is the cause, and each may bypass a dead path.
             if !relays.iter().all(|relay| ctx.is_lossy(relay.peer)) {
                 relays.retain(|relay| !ctx.is_lossy(relay.peer));
             }
