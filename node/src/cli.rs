@@ -43,7 +43,6 @@ mod prices;
 mod publish;
 mod resolve;
 mod run;
-mod serve_site;
 mod service;
 mod session;
 mod share;
@@ -188,7 +187,6 @@ fn dispatch(cli: &Cli, output: &mut Output) -> Result<Exit, Failure> {
         Command::Name(args) => blocking(name::name(global, args, output)),
         Command::Resolve(args) => blocking(resolve::resolve(global, args, output)),
         Command::Call(args) => blocking(call::call(global, args, output)),
-        Command::ServeSite { dir, manifest } => serve_site::serve_site(dir, *manifest),
         Command::Component(args) => components::component(args, output),
         Command::Shares(args) => blocking(shares::shares(global, args, output)),
         Command::Share(args) if args.keep => blocking(shares::keep_share(global, args, output)),

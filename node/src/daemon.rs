@@ -115,10 +115,14 @@ pub(crate) async fn run(
     };
     let limit = asked.map_or(config.drain, |asked| asked.min(config.drain));
     notifier.stopping(limit);
-    drop(frontends);
-    shares.end_all();
-    runner.stop();
     let drained = async {
+        let begun = tokio::time::Instant::now();
+        frontends.hand_over(limit).await;
+        let limit = limit.saturating_sub(begun.elapsed());
+        drop(frontends);
+        shares.end_all();
+        runner.stop();
+
         // Components that remain after the limit end with the node.
         let components = tokio::time::timeout(limit, components);
         let overlays = drain(&handle, &server, &mut files.anchors, limit);

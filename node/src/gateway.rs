@@ -6,9 +6,11 @@
 //! The submodules serve the ports that services share by host name (docs/operating/gateways.md).
 
 mod connection;
+mod groups;
 mod host;
-mod sampling;
-mod site;
+mod mirror;
+mod proxy;
+mod replicas;
 mod upstream;
 mod visitor;
 
@@ -17,10 +19,11 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use futures::{FutureExt, future::BoxFuture};
 use opus_apps::AppRef;
 use opus_config::Gate;
+use opus_http::{Arrival, Port};
 use opus_places::Claimant;
 use opus_runtime::{
     Subscription,
-    tunnel::{self, ClientPermit, Target, Tunnels, Unreached},
+    tunnel::{self, Target, Tunnels, Unreached},
 };
 use opus_site::Refusal;
 use opus_swarm::meter::{Transport, Zone};
@@ -31,7 +34,12 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-pub(crate) use self::host::{VirtualHost, VirtualHosts};
+pub(crate) use self::{
+    groups::{GatewayGroups, GatewayZone},
+    host::{VirtualHost, VirtualHosts},
+    mirror::Mirrors,
+    upstream::{ServiceView, Upstream},
+};
 
 /// How long a client waits for the spec.
 const SPEC_WAIT: Duration = Duration::from_secs(5);
@@ -72,7 +80,12 @@ pub(crate) async fn run(listener: TcpListener, entrance: Entrance, tunnels: Tunn
             if let Some(bytes) = buffer {
                 drop(SockRef::from(&listener).set_recv_buffer_size(bytes));
             }
-            accept(&listener, &entrance, &tunnels).await;
+            let port = GatewayPort {
+                address,
+                entrance: entrance.clone(),
+                tunnels: tunnels.clone(),
+            };
+            opus_http::listen(&listener, Arc::new(port)).await;
         };
         tokio::select! {
             () = serve => sleep(RETRY_DELAY).await,
@@ -90,65 +103,70 @@ fn listen(bound: Option<TcpListener>, address: SocketAddr, is_open: bool) -> Opt
     tunnel::listen(address).inspect_err(failed).ok()
 }
 
-async fn accept(listener: &TcpListener, entrance: &Entrance, tunnels: &Tunnels) {
-    let is_local = listener.local_addr().is_ok_and(|at| at.ip().is_loopback());
-    while let Ok((client, address)) = tunnels.accept(listener).await {
-        let Some(turn) = line_up(tunnels, Claimant::visitor(address.ip()), is_local).await else {
-            continue;
+struct GatewayPort {
+    address: SocketAddr,
+    entrance: Entrance,
+    tunnels: Tunnels,
+}
+
+impl Port for GatewayPort {
+    fn admission(&self) -> &opus_places::Admission {
+        &self.tunnels.clients().admission
+    }
+
+    fn limit(&self) -> usize {
+        self.tunnels.clients().limit(self.tunnels.handle())
+    }
+
+    fn arrival(&self, client: &TcpStream, from: SocketAddr) -> Arrival {
+        let claimant = Claimant::visitor(from.ip());
+        if tunnel::prepare(client).is_err() {
+            Arrival::Refused
+        } else if self.address.ip().is_loopback() && claimant.is_localhost() {
+            Arrival::Blocking(claimant)
+        } else {
+            Arrival::Queued(claimant)
+        }
+    }
+
+    async fn serve(self: Arc<Self>, client: TcpStream, from: SocketAddr) -> io::Result<()> {
+        let tunnels = &self.tunnels;
+        let served = match &self.entrance {
+            Entrance::Service(gate) => until_removed(
+                tunnels,
+                gate,
+                serve(client, from, &gate.app, tunnels).boxed(),
+            )
+            .boxed(),
+            Entrance::Shared(hosts) => {
+                connection::serve(client, from, hosts.clone(), tunnels).boxed()
+            }
         };
 
-        let (entrance, tunnels) = (entrance.clone(), tunnels.clone());
-        opus_transport::task::spawn(async move {
-            let Ok(permit) = turn.await else { return };
-            let served = match &entrance {
-                Entrance::Service(gate) => {
-                    let served = serve(client, address, &gate.app, &tunnels).boxed();
-                    until_removed(&tunnels, || Some(gate.clone()), served).boxed()
-                }
-                Entrance::Shared(hosts) => {
-                    connection::serve(client, address, hosts.clone(), &tunnels).boxed()
-                }
-            };
-            let traffic = tunnels.handle().traffic();
-            let is_remote = traffic.route_to(address.ip(), Transport::Tcp).zone != Zone::Loopback;
-            let mut admission = traffic.admission();
-            tokio::select! {
-                result = permit.during(served) => if let Err(error) = result {
-                    tracing::debug!(%error, "failed to serve a gateway client");
-                },
-                // `limits.month` is used up.
-                true = admission.wait_for(|it| !it.is_open).map(|it| it.is_ok()), if is_remote => {}
-            }
-            drop(permit);
-        });
+        let traffic = tunnels.handle().traffic();
+        let is_remote = traffic.route_to(from.ip(), Transport::Tcp).zone != Zone::Loopback;
+        let mut admission = traffic.admission();
+        // `limits.month` is used up.
+        let closed = admission
+            .wait_for(|terms| !terms.is_open)
+            .map(|closed| closed.is_ok());
+        tokio::select! {
+            result = served => result,
+            true = closed, if is_remote => Ok(()),
+        }
+    }
+
+    fn on_failure(&self, error: &io::Error) {
+        self.tunnels
+            .clients()
+            .warn_of_accept(self.tunnels.handle(), self.address, error);
     }
 }
 
-/// Returns a client's wait for its place, or `None` if too many from its address wait already.
-async fn line_up(
-    tunnels: &Tunnels,
-    claimant: Claimant,
-    is_local_port: bool,
-) -> Option<BoxFuture<'static, io::Result<ClientPermit>>> {
-    // A port for this machine alone uses the listener's backlog, which is longer than the queue.
-    let permit = if is_local_port && claimant.is_localhost() {
-        Some(tunnels.admit(claimant).await)
-    } else {
-        tunnels.try_admit(claimant)
-    };
-    if let Some(permit) = permit {
-        return Some(async { Ok(permit) }.boxed());
-    }
-
-    let queued = tunnels.clients().join_queue(claimant)?;
-    let tunnels = tunnels.clone();
-    Some(async move { queued.during(tunnels.admit(claimant).map(Ok)).await }.boxed())
-}
-
-/// Runs `served` until the operator removes the entry that the connection is `using`.
+/// Runs `served` until the operator removes its entry.
 async fn until_removed(
     tunnels: &Tunnels,
-    using: impl Fn() -> Option<Gate>,
+    gate: &Gate,
     mut served: BoxFuture<'_, io::Result<()>>,
 ) -> io::Result<()> {
     let mut entries = tunnels.gateways().subscribe();
@@ -158,14 +176,17 @@ async fn until_removed(
             Ok(()) = entries.changed() => {}
         }
 
-        let entries = entries.borrow_and_update();
-        let mut gates = entries.iter().map(|entry| &entry.gate);
-        if using()
-            .is_some_and(|used| !gates.any(|gate| gate.url == used.url && gate.app == used.app))
-        {
+        if is_removed(tunnels, gate) {
             return Err(io::Error::other("the entry was removed"));
         }
     }
+}
+
+fn is_removed(tunnels: &Tunnels, gate: &Gate) -> bool {
+    let entries = tunnels.gateways().borrow();
+    !entries
+        .iter()
+        .any(|entry| entry.gate.url == gate.url && entry.gate.app == gate.app)
 }
 
 async fn serve(

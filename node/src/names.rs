@@ -8,8 +8,10 @@
 //! first gets truncated responses, which a real client retries over TCP, and then none.
 //!
 //! `answer.rs` builds responses, `records.rs` their records, and `serve.rs` owns the sockets.
+//! A gateway runs further responders, which know only its own names (`delegated.rs`).
 
 mod answer;
+mod delegated;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod fuzz;
 mod records;
@@ -28,7 +30,9 @@ use opus_config::DnsConfig;
 use opus_core::Time;
 use opus_runtime::{Handle, Subscription};
 
+pub(crate) use self::delegated::{TTL as DELEGATED_TTL, server_name};
 pub use self::serve::Server;
+use crate::gateway::GatewayGroups;
 
 /// Maximum cached names. Overflow: the cache is cleared.
 const CACHE_MAX: usize = 4_096;
@@ -43,6 +47,8 @@ struct Names {
     handle: Handle,
     zone: Name,
     known: Mutex<BTreeMap<AppRef, Lookup>>,
+    /// If present, only these names are answered.
+    delegated: Option<GatewayGroups>,
 }
 
 /// The result of looking up a name.
@@ -59,8 +65,29 @@ pub(crate) async fn start(config: DnsConfig, handle: Handle) -> io::Result<Serve
         handle,
         zone: config.zone,
         known: Mutex::default(),
+        delegated: None,
     };
     Server::bind(config.listen, config.rate, Arc::new(names)).await
+}
+
+/// Like [`start`], for the names that are delegated to this gateway.
+pub(crate) async fn start_delegated(
+    ip: std::net::IpAddr,
+    groups: GatewayGroups,
+    handle: Handle,
+) -> io::Result<Server> {
+    let names = Names {
+        handle,
+        zone: Name::root(),
+        known: Mutex::default(),
+        delegated: Some(groups),
+    };
+    Server::bind(
+        (ip, delegated::PORT).into(),
+        delegated::RATE,
+        Arc::new(names),
+    )
+    .await
 }
 
 impl Names {

@@ -11,7 +11,7 @@
 //! never outlives the node.
 //!
 //! A hosted application has the same lifecycle, but needs no lease: the node attaches its listener
-//! (`replica`), and the first client starts its process (`standby`).
+//! (`replica`), and the first client starts its process (`standby`). A `site` needs none.
 //!
 //! The runner does not distribute native programs.
 //!
@@ -29,6 +29,7 @@ mod probe;
 mod process;
 mod rate_limit;
 mod replica;
+mod site;
 mod slot;
 mod socket;
 mod standby;

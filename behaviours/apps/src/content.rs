@@ -35,6 +35,9 @@ pub struct Content {
     /// If the spec restricts `serve`: the permits of the only nodes that may hold the content.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<HostPermit>,
+    /// The options of `deploy` that an update must repeat, such as `--spa`. Released nodes drop them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub options: Vec<String>,
 }
 
 /// A node's permit to serve a private hosted service.
@@ -85,6 +88,19 @@ pub enum Rollout {
 }
 
 impl Content {
+    /// The table of a first release.
+    pub const fn new(current: Release, copies: u8, node: PeerName) -> Self {
+        Self {
+            current,
+            previous: None,
+            interim: Vec::new(),
+            copies,
+            node,
+            hosts: Vec::new(),
+            options: Vec::new(),
+        }
+    }
+
     /// Makes `release` the current one. Every release that a holder may serve stays listed.
     pub fn advance(&mut self, release: Release, rollout: Rollout) {
         let replaced = std::mem::replace(&mut self.current, release);
@@ -170,14 +186,7 @@ mod tests {
     }
 
     fn fallbacks_after(rollouts: &[Rollout]) -> Vec<u8> {
-        let mut content = Content {
-            current: release(1),
-            previous: None,
-            interim: Vec::new(),
-            copies: 1,
-            node: PeerName(NodeId([1; 32])),
-            hosts: Vec::new(),
-        };
+        let mut content = Content::new(release(1), 1, PeerName(NodeId([1; 32])));
         for (number, &rollout) in (2..).zip(rollouts) {
             content.advance(release(number), rollout);
         }

@@ -79,6 +79,8 @@ pub struct HostingTerms {
     pub has_content: bool,
     /// Whether a user waits for the roster.
     pub is_watched: bool,
+    /// Whether it is a static site, whose reports take turns while nothing changes.
+    pub is_site: bool,
     /// The period over which the spares of the network spread their first reports.
     pub report_spread: Duration,
     /// The state of this node's copy.

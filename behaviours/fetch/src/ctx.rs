@@ -9,6 +9,7 @@ use opus_core::{Contact, Lane, NodeId, Output, OverlayId, Rng, Time};
 
 use crate::{
     command::Event,
+    turns::ReportTurns,
     wire::{Message, Subject, TransferStep},
 };
 
@@ -28,6 +29,7 @@ pub(crate) struct SpreadCtx {
     /// Dialled peers, and when they are released. Bounded by the rosters.
     dialled: BTreeMap<NodeId, Time>,
     receivers: BTreeMap<NodeId, Time>,
+    pub(crate) turns: ReportTurns,
 }
 
 impl SpreadCtx {
@@ -40,6 +42,7 @@ impl SpreadCtx {
             connected: BTreeSet::new(),
             dialled: BTreeMap::new(),
             receivers: BTreeMap::new(),
+            turns: ReportTurns::new(),
         }
     }
 

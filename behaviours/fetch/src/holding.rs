@@ -10,7 +10,7 @@ use crate::{
     ctx::SpreadCtx,
     tracker::{HolderTable, SPARE_INTERVAL},
     transfer::PieceTransfer,
-    wire::{Holder, HolderDuty, HolderRoster, Subject},
+    wire::{Holder, HolderDuty, HolderRoster, Standing, Subject},
 };
 
 /// Interval between reports during a transfer, and while a user waits.
@@ -39,6 +39,8 @@ pub struct Holding {
     /// When the root or the release changed, plus a spare's random delay.
     first_report: Time,
     last_report: Option<(Time, Holder)>,
+    /// The time by which a standing report must be repeated.
+    pub(crate) promised_report: Time,
     /// Until this time, the origin leaves the clients to other nodes.
     relieved_until: Time,
     /// At the origin: the next line of each replica's output.
@@ -57,6 +59,7 @@ impl Holding {
             roster: None,
             first_report: ctx.now,
             last_report: None,
+            promised_report: Time::ZERO,
             relieved_until: Time::ZERO,
             log_positions: BTreeMap::new(),
         };
@@ -126,6 +129,7 @@ impl Holding {
         if self.root() == Some(ctx.me.id) {
             let table = self.table.get_or_insert(HolderTable::new(ctx.now));
             table.find_live_spares(ctx);
+            table.renew_standing(&ctx.turns.reporters);
             let keeps_copy = table.on_report(ctx.now, &self.terms, own);
             let roster = table.roster(ctx.now, &self.terms);
             for recruit in table.recruits() {
@@ -133,19 +137,11 @@ impl Holding {
                     ctx.send(recruit.id, self.app, Subject::Roster(true, roster.clone()));
                 }
             }
+            table.push_changes(ctx, self.app, &self.terms, &roster);
             self.on_roster(ctx, keeps_copy, roster);
         } else {
             self.table = None;
-            if let Some(root) = self
-                .terms
-                .root
-                .as_ref()
-                .filter(|_| self.is_report_due(ctx, &own))
-            {
-                ctx.reach(root);
-                ctx.send(root.id, self.app, Subject::Report(Box::new(own.clone())));
-                self.last_report = Some((ctx.now, own));
-            }
+            self.report(ctx, own);
         }
         let listed = self.roster.iter().flat_map(|it| &it.1.holders);
         let sources = listed.filter(|it| it.duty < HolderDuty::Spare && it.contact.id != ctx.me.id);
@@ -165,18 +161,17 @@ impl Holding {
                 let Some(table) = self.table.as_mut().filter(|_| holder.contact.id == from) else {
                     return;
                 };
-                let keeps_copy = table.on_report(ctx.now, &self.terms, *holder);
-                let roster = self
-                    .terms
-                    .allows(from)
-                    .then(|| table.roster(ctx.now, &self.terms));
-                ctx.send(
-                    from,
-                    self.app,
-                    Subject::Roster(keeps_copy, roster.unwrap_or_default()),
-                );
+                let reply = table.answer(ctx, &self.terms, *holder);
+                ctx.send(from, self.app, reply);
             }
-            Subject::Roster(keeps_copy, roster) if self.root() == Some(from) => {
+            Subject::Roster(keeps_copy, mut roster) if self.root() == Some(from) => {
+                ctx.turns.on_roster(ctx.now, from);
+                if roster.edition.is_some()
+                    && roster.holders.is_empty()
+                    && let Some((_, known)) = self.roster.take()
+                {
+                    roster.holders = known.holders;
+                }
                 self.on_roster(ctx, keeps_copy, roster);
             }
             Subject::Transfer(manifest, step)
@@ -204,6 +199,7 @@ impl Holding {
             manifest: self.terms.manifest,
             bytes: self.transfer.bytes,
             state: self.terms.state.clone(),
+            standing: None,
         };
         if !self.is_complete() && ctx.now - self.transfer.last_progress > STALL_TIMEOUT {
             let problem = "no node within reach sends the missing pieces; deploy the content again";
@@ -218,10 +214,7 @@ impl Holding {
         let others = roster.holders.iter().filter(|it| it.contact.id != me);
         let mut copies = others.clone().filter(|it| it.duty == HolderDuty::Copy);
         self.copies_peak = self.copies_peak.max(copies.clone().count());
-        if copies
-            .clone()
-            .any(|it| it.state.serving.is_some() && it.problem(self.terms.manifest).is_none())
-        {
+        if self.has_serving_copy(me, &roster) {
             self.relieved_until = ctx.now + RELIEF_TIMEOUT;
         }
         // The last copy stays, unless it is outdated and another node serves the current release.
@@ -243,6 +236,86 @@ impl Holding {
         self.roster = Some((ctx.now, roster));
     }
 
+    fn has_serving_copy(&self, me: NodeId, roster: &HolderRoster) -> bool {
+        roster.holders.iter().any(|holder| {
+            holder.contact.id != me
+                && holder.duty == HolderDuty::Copy
+                && holder.state.serving.is_some()
+                && holder.problem(self.terms.manifest).is_none()
+        })
+    }
+
+    /// Ends a standing report, which those about other sites would keep alive.
+    pub(crate) fn withdraw(&self, ctx: &mut SpreadCtx) {
+        if let Some(root) = self
+            .root()
+            .filter(|_| self.terms.is_site && self.table.is_none())
+        {
+            let last = Holder {
+                duty: HolderDuty::Watcher,
+                ..self.own_report(ctx)
+            };
+            ctx.send(root, self.app, Subject::Report(Box::new(last)));
+        }
+    }
+
+    /// Reports to the root at another node, if that is due.
+    fn report(&mut self, ctx: &mut SpreadCtx, own: Holder) {
+        let Some(root) = self.terms.root.clone() else {
+            return;
+        };
+        let exchange = ctx.turns.with(root.id);
+        let intervals = exchange.apps.max(1);
+        if let Some((received, roster)) = self
+            .roster
+            .as_ref()
+            .filter(|(_, roster)| roster.edition.is_some())
+        {
+            if self.has_serving_copy(ctx.me.id, roster) {
+                self.relieved_until = exchange.answered_at + RELIEF_TIMEOUT;
+            }
+            if own.duty < HolderDuty::Spare
+                && *received < exchange.returned_at
+                && self.is_answered()
+            {
+                self.last_report = None;
+            }
+        }
+
+        if !self.is_report_due(ctx, root.id, &own) {
+            return;
+        }
+        let is_paced = self.last_report.is_none() && !self.terms.is_watched;
+        if is_paced && !ctx.turns.pace.take(ctx.now) {
+            return;
+        }
+
+        let mut report = own.clone();
+        if self.terms.is_site && !self.terms.is_watched {
+            let edition = self.edition().filter(|_| self.last_report.is_some());
+            report.standing = Some(Standing { intervals, edition });
+        }
+        ctx.reach(&root);
+        ctx.send(root.id, self.app, Subject::Report(Box::new(report)));
+
+        ctx.turns.with(root.id).reported_at = ctx.now;
+        self.promised_report = ctx.now + self.idle_interval(&own) * intervals.into();
+        self.last_report = Some((ctx.now, own));
+    }
+
+    /// Present if the root has accepted the last report as a standing one.
+    fn edition(&self) -> Option<u32> {
+        self.roster.as_ref()?.1.edition
+    }
+
+    fn idle_interval(&self, own: &Holder) -> Duration {
+        if own.duty == HolderDuty::Spare && !self.terms.is_watched {
+            SPARE_INTERVAL
+        } else {
+            IDLE_INTERVAL
+        }
+    }
+
     fn restart_reports(&mut self, ctx: &mut SpreadCtx) {
         let share = if self.duty() == HolderDuty::Spare {
             ctx.rng.random()
@@ -253,16 +326,12 @@ impl Holding {
         self.last_report = None;
     }
 
-    fn is_report_due(&self, ctx: &SpreadCtx, own: &Holder) -> bool {
+    fn is_report_due(&self, ctx: &mut SpreadCtx, root: NodeId, own: &Holder) -> bool {
         let is_spare = own.duty == HolderDuty::Spare && !self.terms.is_watched;
         let Some((sent, last)) = &self.last_report else {
             return !is_spare || ctx.now >= self.first_report;
         };
-        let longest = if is_spare {
-            SPARE_INTERVAL
-        } else {
-            IDLE_INTERVAL
-        };
+        let longest = self.idle_interval(own);
         let has_news = own.duty != last.duty
             || own.state.is_whole != last.state.is_whole
             || own.state.serving != last.state.serving;
@@ -274,6 +343,9 @@ impl Holding {
             // Each of n nodes gets a roster of n entries, which would fill the root's line.
             let nodes = self.roster.as_ref().map_or(0, |it| it.1.holders.len());
             (BUSY_INTERVAL * u32::try_from(1 + nodes * nodes / 10).unwrap_or(1)).min(IDLE_INTERVAL)
+        } else if self.is_answered() && self.edition().is_some() {
+            return ctx.now >= self.promised_report
+                || ctx.now - ctx.turns.with(root).reported_at >= longest;
         } else if self.is_answered() {
             longest
         } else {
@@ -286,7 +358,7 @@ impl Holding {
         self.roster.as_ref().map(|it| it.0) >= self.last_report.as_ref().map(|it| it.0)
     }
 
-    fn root(&self) -> Option<NodeId> {
+    pub(crate) fn root(&self) -> Option<NodeId> {
         self.terms.root.as_ref().map(|it| it.id)
     }
 }

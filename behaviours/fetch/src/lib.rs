@@ -27,6 +27,7 @@ mod digest;
 mod holding;
 mod machine;
 pub mod manifest;
+mod mirror;
 mod progress;
 mod room;
 mod standby;
@@ -34,6 +35,7 @@ mod standby;
 mod tests;
 mod tracker;
 mod transfer;
+mod turns;
 mod wire;
 
 pub use crate::{
@@ -42,9 +44,10 @@ pub use crate::{
     digest::Digest,
     holding::Holding,
     machine::Spread,
+    mirror::{FetchWindow, MirrorChoice},
     progress::{CopyFacts, CopyProgress, DiskCommand},
     room::{CopyRoom, RoomShortage},
     standby::{Standby, StandbyFacts, StandbyStop},
     transfer::WINDOW_BYTES_MAX,
-    wire::{Holder, HolderDuty, HolderRoster, HolderState, Message, PART_BYTES},
+    wire::{Holder, HolderDuty, HolderRoster, HolderState, Message, PART_BYTES, SiteState},
 };

@@ -50,7 +50,13 @@ impl Spread {
         match command {
             Command::Follow(me, apps) => {
                 ctx.me = me;
-                self.apps.retain(|app, _| apps.contains_key(app));
+                self.apps.retain(|app, holding| {
+                    let stays = apps.contains_key(app);
+                    if !stays {
+                        holding.withdraw(ctx);
+                    }
+                    stays
+                });
                 for (app, terms) in apps {
                     self.next_poll.get_or_insert(ctx.now);
                     match self.apps.get_mut(&app) {
@@ -124,7 +130,14 @@ impl Machine for Spread {
         self.ctx.now = now;
         let is_active = self.ctx.expire() || !self.apps.is_empty();
         self.next_poll = is_active.then_some(now + POLL_INTERVAL);
-        for holding in self.apps.values_mut() {
+        self.ctx
+            .turns
+            .count(now, self.apps.values().filter_map(Holding::root));
+
+        // The first of each root takes the turn, if one is due.
+        let mut holdings: Vec<_> = self.apps.values_mut().collect();
+        holdings.sort_by_key(|holding| holding.promised_report);
+        for holding in holdings {
             holding.poll(&mut self.ctx);
         }
     }

@@ -10,8 +10,7 @@ use opus_core::{
 use rand::{RngExt as _, seq::IndexedRandom as _};
 
 use crate::{
-    Command, Digest, Event, HolderDuty, HolderRoster, HolderState, HostingTerms, Message,
-    PART_BYTES, Spread,
+    Command, Digest, Event, HolderDuty, HolderState, HostingTerms, Message, PART_BYTES, Spread,
     manifest::Piece,
     wire::{Subject, TransferStep},
 };
@@ -52,6 +51,7 @@ impl Volunteers {
             duty: HolderDuty::Spare,
             has_content: false,
             is_watched: false,
+            is_site: true,
             report_spread: Duration::from_millis(100),
             state: HolderState::default(),
         };
@@ -243,8 +243,9 @@ fn strangers_get_neither_private_pieces_nor_rosters_nor_logs() {
             .unwrap()
             .roster()
             .unwrap()
-            .1,
-        HolderRoster::default()
+            .1
+            .holders,
+        []
     );
     for (from, events) in [(node(1), 0), (node(0), 2)] {
         for subject in [
@@ -255,4 +256,70 @@ fn strangers_get_neither_private_pieces_nor_rosters_nor_logs() {
         }
         assert_eq!(all.net.events.len(), events);
     }
+}
+
+/// Follows 100 sites at all nodes for some time. A node has a site whole once it must hold it.
+fn run_many(all: &mut Volunteers, seconds: u32) {
+    for _ in 0..seconds {
+        for id in all.net.ids() {
+            let terms_of = |app| {
+                let mut terms = all.terms.clone();
+                terms.duty = if id == terms.origin {
+                    HolderDuty::Origin
+                } else {
+                    HolderDuty::Spare
+                };
+                let holding = all.net.machine(id).holding(app);
+                terms.state.is_whole =
+                    holding.is_some_and(|holding| holding.duty() < HolderDuty::Spare);
+                terms.state.serving = terms.state.is_whole.then_some(MANIFEST);
+                (app, terms)
+            };
+            let apps = (0..100).map(OverlayId).map(terms_of).collect();
+            all.net
+                .command(id, Command::Follow(Contact::bare(id), apps));
+        }
+        all.net.run_for(Duration::from_secs(1));
+    }
+}
+
+/// The number of copies at the nodes that run.
+fn count_copies(all: &Volunteers) -> usize {
+    let reports = all
+        .net
+        .ids()
+        .into_iter()
+        .flat_map(|id| all.net.machine(id).own_reports());
+    reports
+        .filter(|(_, report)| report.duty == HolderDuty::Copy)
+        .count()
+}
+
+#[test]
+fn idle_sites_share_their_reports_and_lost_copies_are_replaced() {
+    let mut all = Volunteers::new(4, 2);
+    all.terms.root = Some(Contact::bare(node(1)));
+    run_many(&mut all, 30);
+    let sent = std::rc::Rc::new(std::cell::Cell::new(0));
+    let count = std::rc::Rc::clone(&sent);
+    all.net.lose_if(move |_, _, _, message| {
+        count.set(count.get() + opus_core::codec::encode(message).len());
+        false
+    });
+
+    run_many(&mut all, 60);
+    assert!(sent.get() < 60 * 400, "{sent:?}");
+    assert_eq!(count_copies(&all), 200);
+    assert!(
+        all.net
+            .machine(node(0))
+            .holding(APP)
+            .unwrap()
+            .is_relieved(all.net.now())
+    );
+
+    all.net.crash(node(2));
+    assert!(count_copies(&all) < 200);
+    run_many(&mut all, 20);
+    assert_eq!(count_copies(&all), 200);
 }

@@ -2,12 +2,13 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
-use opus_core::{Contact, NodeId, Time};
+use opus_core::{Contact, NodeId, OverlayId, Time};
+use rand::RngExt as _;
 
 use crate::{
     command::HostingTerms,
     ctx::SpreadCtx,
-    wire::{Holder, HolderDuty, HolderRoster, ROSTER_MAX},
+    wire::{Holder, HolderDuty, HolderRoster, ROSTER_MAX, Subject},
 };
 
 /// Interval between the reports of a spare.
@@ -27,6 +28,9 @@ const REJECTIONS_MAX: usize = 3;
 pub(crate) struct HolderTable {
     rows: BTreeMap<NodeId, HolderRow>,
     started: Time,
+    /// The roster without the figures that change with each request, and its number.
+    outline: HolderRoster,
+    edition: u32,
 }
 
 #[derive(Debug)]
@@ -36,14 +40,129 @@ struct HolderRow {
     is_chosen: bool,
     is_connected: bool,
     joined: Time,
+    reported: Time,
     expires: Time,
 }
 
 impl HolderTable {
-    pub(crate) const fn new(now: Time) -> Self {
+    pub(crate) fn new(now: Time) -> Self {
         Self {
             rows: BTreeMap::new(),
             started: now,
+            outline: HolderRoster::default(),
+            edition: 0,
+        }
+    }
+
+    /// Records another node's report, and returns the reply.
+    pub(crate) fn answer(
+        &mut self,
+        ctx: &mut SpreadCtx,
+        terms: &HostingTerms,
+        holder: Holder,
+    ) -> Subject {
+        let (node, standing) = (holder.contact.id, holder.standing);
+        let keeps_copy = self.on_report(ctx.now, terms, holder);
+        if self.rows.contains_key(&node) || ctx.turns.reporters.contains_key(&node) {
+            ctx.turns.reporters.insert(node, ctx.now);
+        }
+
+        let mut roster = self.roster(ctx.now, terms);
+        self.update_edition(ctx, &roster);
+        if !terms.allows(node) {
+            roster = HolderRoster::default();
+        }
+        if let Some(standing) = standing {
+            roster.edition = Some(self.edition);
+            if standing.edition == roster.edition {
+                roster.holders.clear();
+            }
+        }
+        if let Some(standing) = self
+            .rows
+            .get_mut(&node)
+            .and_then(|row| row.holder.standing.as_mut())
+        {
+            standing.edition = roster.edition;
+        }
+        Subject::Roster(keeps_copy, roster)
+    }
+
+    /// Extends the standing reports of nodes that have since reported on any application.
+    pub(crate) fn renew_standing(&mut self, reporters: &BTreeMap<NodeId, Time>) {
+        for (node, row) in &mut self.rows {
+            let timeout = match (row.holder.duty, row.is_chosen) {
+                // A recruit must confirm its new duty.
+                (HolderDuty::Spare, true) => continue,
+                (HolderDuty::Spare, false) => 2 * SPARE_INTERVAL,
+                _ => HOLDER_TIMEOUT,
+            };
+            if let Some((standing, &heard)) = row.holder.standing.zip(reporters.get(node)) {
+                row.expires =
+                    (heard + timeout).min(row.reported + timeout * standing.intervals.into());
+            }
+        }
+    }
+
+    /// Sends a changed roster to the holders that would not ask for it soon.
+    pub(crate) fn push_changes(
+        &mut self,
+        ctx: &mut SpreadCtx,
+        app: OverlayId,
+        terms: &HostingTerms,
+        roster: &HolderRoster,
+    ) {
+        self.update_edition(ctx, roster);
+        let edition = Some(self.edition);
+
+        for (&node, row) in &mut self.rows {
+            if let Some(standing) = row
+                .holder
+                .standing
+                .as_mut()
+                .filter(|standing| standing.intervals > 1 && standing.edition != edition)
+                && row.holder.duty < HolderDuty::Spare
+                && row.is_connected
+                && terms.allows(node)
+                && ctx.turns.pace.take(ctx.now)
+            {
+                standing.edition = edition;
+                ctx.send(
+                    node,
+                    app,
+                    Subject::Roster(
+                        row.is_chosen,
+                        HolderRoster {
+                            edition,
+                            ..roster.clone()
+                        },
+                    ),
+                );
+            }
+        }
+    }
+
+    fn update_edition(&mut self, ctx: &mut SpreadCtx, roster: &HolderRoster) {
+        let mut outline = roster.clone();
+        outline
+            .holders
+            .retain(|holder| holder.duty < HolderDuty::Spare || holder.state.problem.is_some());
+        for Holder { bytes, state, .. } in &mut outline.holders {
+            for figure in [
+                bytes,
+                &mut state.rate,
+                &mut state.latency_us,
+                &mut state.requests,
+                &mut state.errors,
+            ] {
+                *figure = 0;
+            }
+        }
+
+        if outline != self.outline {
+            self.outline = outline;
+            // A counter would repeat the editions of an earlier root.
+            self.edition = ctx.rng.random();
         }
     }
 
@@ -82,6 +201,7 @@ impl HolderTable {
             is_chosen,
             is_connected: true,
             joined: before.map_or(now, |it| it.joined),
+            reported: now,
             expires: now
                 + if is_spare {
                     2 * SPARE_INTERVAL
@@ -161,10 +281,12 @@ impl HolderTable {
             holders: listed
                 .map(|it| Holder {
                     duty: it.duty(),
+                    standing: None,
                     ..it.holder.clone()
                 })
                 .collect(),
             is_settled: now - self.started >= SETTLING + terms.report_spread,
+            edition: None,
         }
     }
 

@@ -53,6 +53,10 @@ pub struct HolderRoster {
     pub holders: Vec<Holder>,
     /// Whether all willing nodes have had the time to report.
     pub is_settled: bool,
+    /// To a node whose report [stands](Standing): the number of this roster. If it has that one
+    /// already, `holders` is empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) edition: Option<u32>,
 }
 
 /// The state of an application at one node.
@@ -68,6 +72,18 @@ pub struct Holder {
     pub bytes: u64,
     /// The state of its copy and its replica.
     pub state: HolderState,
+    /// Present in the reports about a site, unless a user waits. Released nodes ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) standing: Option<Standing>,
+}
+
+/// Makes a report *stand*: it stays valid while its node sends any reports to this root.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Standing {
+    /// The node reports on this application again within so many of its usual intervals.
+    pub(crate) intervals: u16,
+    /// The edition of the roster that it has.
+    pub(crate) edition: Option<u32>,
 }
 
 /// The reason why a node holds an application. Rosters list nodes in this order.
@@ -106,6 +122,20 @@ pub struct HolderState {
     pub errors: u64,
     /// Number of the next line of its output.
     pub lines: u64,
+    /// For a site. Released nodes omit it and drop it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<SiteState>,
+}
+
+/// The facts by which the owner's node knows whether all visitors get a site's rules.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteState {
+    /// Whether the current release has `_redirects` or `_headers`.
+    #[serde(rename = "r")]
+    pub has_rules: bool,
+    /// Whether a gateway that ignores them has recently used this holder.
+    #[serde(rename = "g")]
+    pub has_old_gateway: bool,
 }
 
 impl Holder {

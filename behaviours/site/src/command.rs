@@ -98,6 +98,8 @@ pub enum Command {
     },
     /// Reports that no listed replica of this service accepts a client.
     Unserved(OverlayId),
+    /// Ends a subscription at once.
+    Unsubscribe(OverlayId),
     /// Reports the status of this node's replica of a service.
     Serving {
         /// The service's overlay.
@@ -167,6 +169,8 @@ pub struct AttachOptions {
     pub permits: Vec<Vec<u8>>,
     /// For replicas: clients need a permit at this node, whatever the spec.
     pub private: bool,
+    /// For the node's own replica of hosted content: it uses no frames, so a site needs no tree.
+    pub holder: bool,
 }
 
 /// An event for the node, or a command for another machine.

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-/// Maximum number of local attachments. Overflow: refused.
-pub(crate) const ATTACHMENTS_MAX: usize = 1_024;
-/// Maximum number of services with subscriptions at this node. Overflow: further subscriptions
-/// get no reply.
-pub(crate) const ROUTES_MAX: usize = 256;
+/// Maximum number of local attachments, of which hosted sites may take half. Overflow: refused.
+pub(crate) const ATTACHMENTS_MAX: usize = 2_048;
+/// Maximum number of services with subscriptions or replicas at this node: one for each site of a
+/// full directory, and 256 more. Overflow: further subscriptions get no reply.
+pub(crate) const ROUTES_MAX: usize = 1_280;
 
 /// Maximum number of connected peers. Overflow: further peers count as not connected.
 pub(crate) const PEERS_MAX: usize = 16_384;

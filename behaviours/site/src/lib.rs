@@ -64,6 +64,7 @@ pub mod circuits;
 mod command;
 mod config;
 mod ctx;
+pub mod gateways;
 pub mod help;
 pub mod keys;
 pub mod lending;

@@ -8,6 +8,7 @@
 //! - `joins.rs`, `proxy.rs`: both ends of a join, and a public node between them.
 //! - `senders.rs`: local programs that send.
 //! - `claims.rs`, `watch.rs`: both ends of claims and heartbeats; standby sources.
+//! - `holding.rs`: holders of sites that must enter a tree.
 //! - `permits.rs`: consequences of changed permits.
 //! - `events.rs`: events of the other machines.
 //! - `queries.rs`: read-only access for the node and the simulator.
@@ -35,6 +36,7 @@ use crate::{
 mod attach;
 mod claims;
 mod events;
+mod holding;
 mod joins;
 mod permits;
 mod proxy;
@@ -122,6 +124,7 @@ impl Site {
             Command::InSlot { att } => self.ctx.attachments.mark_in_slot(att),
             Command::Detach { att } => self.on_detach(now, att),
             Command::Subscribe { overlay, asks } => self.router().subscribe(now, overlay, asks),
+            Command::Unsubscribe(overlay) => self.router().unsubscribe(overlay),
             Command::Unserved(overlay) => self.router().on_unserved(now, overlay),
             Command::ListReplicas { overlay, after } => {
                 self.router().request_page(now, overlay, after);
@@ -149,7 +152,14 @@ impl Site {
     fn on_message(&mut self, now: Time, from: NodeId, message: Message) {
         let ctx = &mut self.ctx;
         match message {
-            Message::Digest { entries, more } => sync::on_digest(ctx, now, from, &entries, more),
+            Message::Digest {
+                entries,
+                more,
+                hash,
+            } => {
+                let differs = more && hash.is_none_or(|hash| hash != ctx.directory.hash());
+                sync::on_digest(ctx, now, from, &entries, differs);
+            }
             Message::Pull { items, after } => sync::on_pull(ctx, from, &items, after),
             Message::Have { signed, root } => {
                 if let Some(change) = sync::on_spec(ctx, from, signed.as_ref(), root.as_ref()) {
@@ -161,8 +171,14 @@ impl Site {
             }
             Message::Ask {
                 overlay,
+                holder: true,
+                ..
+            } => self.router().on_holder_heartbeat(now, from, overlay),
+            Message::Ask {
+                overlay,
                 standby,
                 edition,
+                ..
             } => match self.memberships.rooted_mut(overlay) {
                 Some(membership) => {
                     claims::answer(
@@ -182,13 +198,26 @@ impl Site {
                         overlay,
                         held: false,
                         former: None,
+                        listed: None,
                     },
                 ),
             },
             Message::Answer {
                 overlay,
                 held,
+                listed,
+                ..
+            } if self.services.held.is_rooted_at(overlay, from) => {
+                self.router().on_root_answer(now, overlay, held, listed);
+                if held && listed.is_none() {
+                    self.on_tree_needed(now, overlay, from);
+                }
+            }
+            Message::Answer {
+                overlay,
+                held,
                 former,
+                ..
             } => self.on_answer(now, from, overlay, held, former),
             Message::Join(join) => joins::on_join(self, now, from, join),
             Message::Welcome(welcome) => joins::on_welcome(self, now, from, welcome),
@@ -321,6 +350,7 @@ impl Site {
             Timer::Plan(overlay) => self.plans().on_timer(now, overlay),
             Timer::Assignments => self.plans().expire_assignments(now),
             Timer::Bypass => self.router().on_bypass_timer(now),
+            Timer::Holders => self.router().on_holders_timer(now),
             Timer::Routes => self.router().on_timer(now),
             Timer::Census(overlay) => {
                 self.if_member(overlay, |it, ctx| census::update(it, ctx, now));

@@ -50,6 +50,7 @@ mod dial_back;
 mod estimate;
 mod exposure;
 mod failover;
+mod holders;
 mod hosted;
 mod listing;
 mod offer;

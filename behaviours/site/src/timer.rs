@@ -6,7 +6,7 @@ use opus_core::OverlayId;
 
 /// Number of [`Timer`] variants that exist once per overlay, and once per node.
 const TIMERS_PER_OVERLAY: usize = 12;
-const TIMERS_PER_NODE: usize = 7;
+const TIMERS_PER_NODE: usize = 8;
 /// Maximum number of doublings in a backoff. Any configured maximum is reached earlier.
 const DOUBLINGS_MAX: u32 = 16;
 
@@ -51,6 +51,8 @@ pub(crate) enum Timer {
     Handover(OverlayId),
     /// An agent's replica list, or its confirmation, is overdue.
     Bypass,
+    /// Review the roots of held sites.
+    Holders,
 }
 
 impl Timer {
@@ -100,6 +102,7 @@ impl Timer {
             Self::Confirm(_) => "confirm",
             Self::Handover(_) => "handover",
             Self::Bypass => "bypass",
+            Self::Holders => "holders",
         }
     }
 }

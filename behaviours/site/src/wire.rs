@@ -56,6 +56,9 @@ pub enum Message {
         entries: Vec<DigestEntry>,
         /// Whether further pages can be pulled.
         more: bool,
+        /// With the first page: a hash of all entries. A receiver with the same needs no further page.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        hash: Option<u64>,
     },
     /// Requests applications, and the digest page after `after`.
     Pull {
@@ -83,6 +86,9 @@ pub enum Message {
         /// From a member: the edition of its census. The root sends the current one if it differs.
         #[serde(rename = "e", default, skip_serializing_if = "Option::is_none")]
         edition: Option<Edition>,
+        /// Whether the holder of a site asks, which renews all its registrations.
+        #[serde(rename = "h", default, skip_serializing_if = "std::ops::Not::not")]
+        holder: bool,
     },
     /// Reply to `Ask`.
     Answer {
@@ -93,6 +99,9 @@ pub enum Message {
         /// Present if the sender keeps frames of its ended source, and will join the next root.
         #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
         former: Option<FormerSource>,
+        /// To a holder: whether its replica is registered. Absent from released nodes.
+        #[serde(rename = "l", default, skip_serializing_if = "Option::is_none")]
+        listed: Option<bool>,
     },
     /// To the root: requests admission to the overlay.
     Join(JoinRequest),
@@ -405,6 +414,7 @@ impl Message {
             overlay,
             standby: false,
             edition: None,
+            holder: false,
         }
     }
 

@@ -27,7 +27,11 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_opus-apphost");
 /// Returns the digest of the manifest, or the compiler's message.
 async fn compile(home: &Path, text: &str) -> Result<String, String> {
     fs::write(home.join("app.wasm"), wat::parse_str(text).unwrap()).unwrap();
-    let package = Package::read(&home.join("app.wasm"), false, Vec::new()).unwrap();
+    let package = Package::read(
+        &home.join("app.wasm"),
+        opus_content::PackageOptions::default(),
+    )
+    .unwrap();
     let dir = PieceDir::new(home);
     let digest = dir.import(&package).unwrap();
     let mut command = Command::new(PROGRAM);

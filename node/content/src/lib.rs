@@ -5,10 +5,11 @@
 
 mod package;
 mod piece_dir;
+pub mod rules;
 mod upload;
 
 pub use self::{
-    package::{Package, PackageError},
+    package::{Package, PackageError, PackageOptions},
     piece_dir::{Inventory, PieceDir},
     upload::{UploadError, set_release, upload},
 };

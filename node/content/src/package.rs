@@ -14,8 +14,21 @@ use opus_fetch::{
 };
 use walkdir::WalkDir;
 
+use crate::rules::{self, HEADERS_PATH, HeaderRules, REDIRECTS_PATH, Redirects};
+
 /// Maximum entries of a folder, including directories. Links can multiply them.
 const ENTRIES_MAX: usize = 4 * FILES_MAX;
+
+/// The choices of an owner that become part of a release.
+#[derive(Debug, Default)]
+pub struct PackageOptions {
+    /// See [`Index::is_spa`].
+    pub is_spa: bool,
+    /// See [`Index::env`].
+    pub env: Vec<(String, String)>,
+    /// Whether names that begin with a dot are included, except repositories and `.env`.
+    pub has_dotfiles: bool,
+}
 
 /// A release that is ready to be uploaded. The content stays in the owner's files.
 #[derive(Debug)]
@@ -26,6 +39,8 @@ pub struct Package {
     pub files: Vec<ListedFile>,
     /// Paths that were left out: hidden names, and entries that are no regular files.
     pub skipped: Vec<PathBuf>,
+    /// The lines of `_redirects` that have no effect, because a file has their path.
+    pub overridden_lines: Vec<usize>,
     source: PathBuf,
     manifest: Vec<Vec<u8>>,
 }
@@ -40,20 +55,29 @@ pub struct PackageError {
 
 impl Package {
     /// Reads a folder as a site, or a file as a component. Checks all limits before it hashes.
-    pub fn read(
-        path: &Path,
-        is_spa: bool,
-        env: Vec<(String, String)>,
-    ) -> Result<Self, PackageError> {
+    pub fn read(path: &Path, options: PackageOptions) -> Result<Self, PackageError> {
         let source = path.canonicalize().map_err(|error| refusal(path, error))?;
         let mut skipped = Vec::new();
         let (kind, mut files) = if source.is_dir() {
-            (ContentKind::Site, list_folder(&source, &mut skipped)?)
+            (
+                ContentKind::Site,
+                list_folder(&source, options.has_dotfiles, &mut skipped)?,
+            )
         } else {
             let component = check_component(&source).map_err(|error| refusal(path, error))?;
             (ContentKind::Wasm, vec![component])
         };
+        for file in &mut files {
+            if [REDIRECTS_PATH, HEADERS_PATH]
+                .iter()
+                .any(|path| path[1..] == file.path)
+            {
+                file.path.insert(0, '/');
+            }
+        }
         files.sort_by(|a, b| a.path.cmp(&b.path));
+        let overridden_lines = check_rules(&source, &files)?;
+
         for file in &mut files {
             for offset in (0..file.bytes).step_by(PIECE_BYTES) {
                 let piece = read_piece(&source, file, offset)?;
@@ -61,8 +85,8 @@ impl Package {
             }
         }
         let index = Index {
-            is_spa,
-            env,
+            is_spa: options.is_spa,
+            env: options.env,
             pages: Vec::new(),
         };
         let manifest = index.encode_with(&files);
@@ -78,6 +102,7 @@ impl Package {
             release,
             files,
             skipped,
+            overridden_lines,
             source,
             manifest,
         })
@@ -95,7 +120,7 @@ impl Package {
                     if Digest::of(&piece) != *digest {
                         let problem =
                             "has changed meanwhile; deploy again when the build has ended";
-                        return Err(refusal(&self.source.join(&file.path), problem));
+                        return Err(refusal(&path_of(&self.source, &file.path), problem));
                     }
                     Ok(piece)
                 })
@@ -111,9 +136,52 @@ fn refusal(path: &Path, problem: impl Display) -> PackageError {
     }
 }
 
-fn read_piece(source: &Path, listed: &ListedFile, offset: u64) -> Result<Vec<u8>, PackageError> {
+fn path_of(source: &Path, listed: &str) -> PathBuf {
     // Collecting removes the slash after a component, whose path in the list is empty.
-    let path: PathBuf = source.join(&listed.path).components().collect();
+    source
+        .join(listed.trim_start_matches('/'))
+        .components()
+        .collect()
+}
+
+/// Returns the lines of redirects that one of the sorted `files` overrides.
+fn check_rules(source: &Path, files: &[ListedFile]) -> Result<Vec<usize>, PackageError> {
+    let exists = |path: &str| {
+        files
+            .binary_search_by(|file| file.path.as_str().cmp(path))
+            .is_ok()
+    };
+    let read = |listed| {
+        let mut bytes = Vec::new();
+        if exists(listed) {
+            File::open(path_of(source, listed))?
+                .take(rules::FILE_BYTES_MAX as u64 + 1)
+                .read_to_end(&mut bytes)?;
+        }
+        io::Result::Ok(bytes)
+    };
+
+    read(HEADERS_PATH)
+        .and_then(|bytes| Ok(HeaderRules::parse(&bytes)?))
+        .map_err(|error| refusal(&path_of(source, HEADERS_PATH), error))?;
+    let redirects = read(REDIRECTS_PATH)
+        .and_then(|bytes| Ok(Redirects::parse(&bytes)?))
+        .map_err(|error| refusal(&path_of(source, REDIRECTS_PATH), error))?;
+
+    let has_file = |path: &str| {
+        ["", ".html", "/index.html"]
+            .iter()
+            .any(|suffix| exists([path, suffix].concat().trim_start_matches('/')))
+    };
+    Ok(redirects
+        .unforced()
+        .filter(|(_, path)| has_file(path))
+        .map(|(line, _)| line)
+        .collect())
+}
+
+fn read_piece(source: &Path, listed: &ListedFile, offset: u64) -> Result<Vec<u8>, PackageError> {
+    let path = path_of(source, &listed.path);
     let left = usize::try_from(listed.bytes - offset).unwrap_or(PIECE_BYTES);
     let mut piece = vec![0; left.min(PIECE_BYTES)];
     let read = File::open(&path).and_then(|mut file| {
@@ -123,14 +191,20 @@ fn read_piece(source: &Path, listed: &ListedFile, offset: u64) -> Result<Vec<u8>
     read.map(|()| piece).map_err(|error| refusal(&path, error))
 }
 
-fn is_hidden(relative: &Path) -> bool {
-    relative
-        .iter()
-        .any(|name| name.as_encoded_bytes().starts_with(b".") && name != ".well-known")
+fn is_hidden(relative: &Path, has_dotfiles: bool) -> bool {
+    relative.iter().any(|name| match name.as_encoded_bytes() {
+        b".well-known" => false,
+        b".git" | b".hg" | b".svn" | b".env" => true,
+        name => name.starts_with(if has_dotfiles { b".env." } else { b"." }),
+    })
 }
 
 /// Lists the files below the canonical path `root`, without their digests.
-fn list_folder(root: &Path, skipped: &mut Vec<PathBuf>) -> Result<Vec<ListedFile>, PackageError> {
+fn list_folder(
+    root: &Path,
+    has_dotfiles: bool,
+    skipped: &mut Vec<PathBuf>,
+) -> Result<Vec<ListedFile>, PackageError> {
     let mut files = Vec::new();
     let mut total_bytes = 0_u64;
     let mut walk = WalkDir::new(root)
@@ -148,7 +222,7 @@ fn list_folder(root: &Path, skipped: &mut Vec<PathBuf>) -> Result<Vec<ListedFile
             return Err(refusal(root, "has more than 400,000 files and folders"));
         }
         // Editors leave hidden links that lead nowhere.
-        if is_hidden(relative) {
+        if is_hidden(relative, has_dotfiles) {
             skipped.push(relative.to_owned());
             if entry.is_ok_and(|it| it.file_type().is_dir()) {
                 walk.skip_current_dir();
@@ -156,7 +230,7 @@ fn list_folder(root: &Path, skipped: &mut Vec<PathBuf>) -> Result<Vec<ListedFile
             continue;
         }
         if path.is_symlink() {
-            check_link(root, &path).map_err(|problem| refusal(&path, problem))?;
+            check_link(root, &path, has_dotfiles).map_err(|problem| refusal(&path, problem))?;
         }
         let metadata =
             entry
@@ -193,13 +267,15 @@ fn list_folder(root: &Path, skipped: &mut Vec<PathBuf>) -> Result<Vec<ListedFile
     Ok(files)
 }
 
-fn check_link(root: &Path, link: &Path) -> Result<(), &'static str> {
+fn check_link(root: &Path, link: &Path, has_dotfiles: bool) -> Result<(), &'static str> {
     let target = link
         .canonicalize()
         .map_err(|_| "is a link that leads nowhere; remove it")?;
     match target.strip_prefix(root) {
         Err(_) => Err("is a link that leaves the folder; replace it with a copy, or remove it"),
-        Ok(inner) if is_hidden(inner) => Err("is a link to a hidden name; replace it with a copy"),
+        Ok(inner) if is_hidden(inner, has_dotfiles) => {
+            Err("is a link to a hidden name; replace it with a copy")
+        }
         Ok(_) => Ok(()),
     }
 }

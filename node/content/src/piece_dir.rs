@@ -127,6 +127,32 @@ impl PieceDir {
         Ok(Inventory { pieces, manifest })
     }
 
+    /// The pieces of the release `digest` that are not on disk: those of its manifest, and then
+    /// those of its files, the smallest file first.
+    pub fn missing(&self, digest: Digest, manifest: &Manifest) -> Vec<Digest> {
+        let is_stored = |piece: &Piece| {
+            self.path_of(&piece.digest)
+                .metadata()
+                .is_ok_and(|file| file.len() == piece.bytes as u64)
+        };
+        let mut lacking: BTreeSet<_> = manifest
+            .pieces()
+            .iter()
+            .filter(|piece| !is_stored(piece))
+            .map(|piece| piece.digest)
+            .collect();
+        let mut files: Vec<_> = manifest.files().iter().collect();
+        files.sort_by_key(|file| file.bytes);
+
+        let own = [digest]
+            .into_iter()
+            .chain(manifest.index.pages.iter().map(|page| page.digest));
+        let content = files.into_iter().flat_map(|file| &file.pieces).copied();
+        own.filter(|piece| self.read(piece).is_err())
+            .chain(content.filter(|piece| lacking.remove(piece)))
+            .collect()
+    }
+
     /// Deletes the pieces and the machine code of all releases but these.
     pub fn keep_only(&self, releases: impl IntoIterator<Item = Digest>) {
         let mut kept = BTreeSet::new();

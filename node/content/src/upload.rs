@@ -54,14 +54,9 @@ pub fn set_release(
     rollout: Rollout,
 ) -> &mut Content {
     spec.components = vec![Component::Native(release.manifest)];
-    let content = spec.content.get_or_insert(Box::new(Content {
-        current: release,
-        previous: None,
-        interim: Vec::new(),
-        copies: COPIES_DEFAULT,
-        node,
-        hosts: Vec::new(),
-    }));
+    let content = spec
+        .content
+        .get_or_insert(Box::new(Content::new(release, COPIES_DEFAULT, node)));
     content.advance(release, rollout);
     content.node = node;
     content

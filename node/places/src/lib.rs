@@ -15,6 +15,10 @@ use std::{
 use opus_core::NodeId;
 use tokio_util::sync::CancellationToken;
 
+pub use self::admission::{Admission, ClientPermit};
+
+mod admission;
+
 /// The way by which a client has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Door {

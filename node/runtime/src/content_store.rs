@@ -30,6 +30,7 @@ use crate::{
 mod durable;
 mod load;
 mod local_copy;
+mod mirror;
 mod upload;
 
 /// Maximum number of queued jobs. Overflow: peers are refused, and local callers wait.
@@ -158,6 +159,10 @@ impl ContentStore {
                 commands.extend((!is_stored).then_some(Command::Need(app, digest)));
                 reply.send(is_stored).unwrap_or_default();
             }
+            StoreJob::Mirror(app, job) => {
+                let room = self.room();
+                self.copy(app).on_mirror_job(job, room);
+            }
             StoreJob::Watch(app) => self.copy(app).watch(now),
             StoreJob::Machine(Event::Read(to, piece, digest)) => {
                 let bytes = self.copy(piece.app).read(&digest);
@@ -201,6 +206,9 @@ impl ContentStore {
                 continue;
             }
             let run = self.handle.hosting().run_state(id);
+            if self.copy(id).has_outdated_mirror(&app) {
+                self.handle.hosting().mirrored_specs().send_replace(());
+            }
             let copy = self.copy(id);
             let inventory = copy.poll(now, &mut app, &run, &mut room);
             commands.extend(inventory.map(|it| Command::Inventory(id, it)));

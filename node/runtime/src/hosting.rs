@@ -16,8 +16,17 @@ use opus_content::PieceDir;
 use opus_core::{OverlayId, Time};
 use opus_fetch::Digest;
 use opus_ipc::message::ContentReport;
-use opus_places::{Claimant, HeldPlace, Places};
+use opus_places::{Admission, Claimant, HeldPlace, Places};
 use tokio::sync::{mpsc, oneshot, watch};
+
+pub(crate) use self::mirror_store::MirrorJob;
+pub use self::{
+    mirror_store::{MirrorRecord, MirrorStore},
+    site_host::SiteHost,
+};
+
+mod mirror_store;
+mod site_host;
 
 /// The wait for a piece from another holder: 20 s.
 const OBTAIN_POLLS: u32 = 400;
@@ -38,6 +47,8 @@ pub struct Held {
     pub kind: ContentKind,
     /// The release to prepare. A component is whole, while a site may still lack files.
     pub manifest: Digest,
+    /// The releases before it, whose files with a hash in their names a site still serves.
+    pub earlier: Vec<Digest>,
     /// This node's permit to serve, if the spec requires one.
     pub permit: Option<Vec<u8>>,
 }
@@ -47,6 +58,10 @@ pub struct Held {
 pub struct Hosting {
     held: watch::Sender<BTreeMap<OverlayId, Held>>,
     shared: Arc<Mutex<HostingState>>,
+    /// The connections to all sites.
+    site_clients: Admission,
+    /// Signals a new spec of a mirrored site.
+    mirrored_specs: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
@@ -68,6 +83,7 @@ pub(crate) enum StoreJob {
     Want(OverlayId, Digest, oneshot::Sender<bool>),
     /// A user waits for the roster.
     Watch(OverlayId),
+    Mirror(OverlayId, MirrorJob),
 }
 
 /// What the runner and the replica have reported.
@@ -78,6 +94,8 @@ pub(crate) struct RunState {
     pub(crate) report: Option<(Time, ContentReport)>,
     /// The counters of all processes so far.
     pub(crate) totals: ContentReport,
+    /// When a released gateway last had a visitor of this site.
+    pub(crate) old_gateway_at: Option<Time>,
     /// The node's connections to the replica.
     connections: Places,
 }
@@ -96,6 +114,24 @@ impl Hosting {
     /// The applications that this node must attach.
     pub fn watch(&self) -> watch::Receiver<BTreeMap<OverlayId, Held>> {
         self.held.subscribe()
+    }
+
+    pub fn mirror(&self, app: OverlayId) -> MirrorStore {
+        MirrorStore {
+            hosting: self.clone(),
+            app,
+        }
+    }
+
+    /// Changes whenever the spec of a mirrored site does.
+    pub const fn mirrored_specs(&self) -> &watch::Sender<()> {
+        &self.mirrored_specs
+    }
+
+    fn on_old_gateway(&self, now: Time, app: OverlayId) {
+        if let Some(run) = self.state().runs.get_mut(&app) {
+            run.old_gateway_at = Some(now);
+        }
     }
 
     /// Records whether a release can be served. After a failure, the previous one stays in service.

@@ -11,6 +11,7 @@ mod content_store;
 pub mod direct;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzz;
+pub mod gateway_reports;
 pub mod hosting;
 pub mod ledger;
 pub mod limits;

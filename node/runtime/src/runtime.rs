@@ -42,7 +42,9 @@ pub use self::{
     limits::{Permits, SLOWED_EVENT},
     peers::PeerRow,
     prices::PriceSettings,
-    routes::{ChosenReplica, ClientPlace, NodeRoutes, ReplicaSet, Subscription, TablePage},
+    routes::{
+        ChosenReplica, ClientPlace, NodeRoutes, ReplicaSet, Subscription, TablePage, widest_ips,
+    },
     state::Core,
 };
 use self::{

@@ -239,12 +239,12 @@ async fn serve(handle: Handle, surveys: Weak<Surveys>) {
     replies.await;
 }
 
-async fn write(stream: &mut Stream, bytes: &[u8]) -> io::Result<()> {
+pub(crate) async fn write(stream: &mut Stream, bytes: &[u8]) -> io::Result<()> {
     stream.write_all(bytes).await?;
     stream.close().await
 }
 
-async fn read<M: Wire>(stream: &mut Stream) -> io::Result<M> {
+pub(crate) async fn read<M: Wire>(stream: &mut Stream) -> io::Result<M> {
     let mut bytes = Vec::new();
     stream
         .take(M::LIMITS.bytes as u64)

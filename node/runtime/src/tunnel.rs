@@ -53,7 +53,7 @@ use std::{
 
 use opus_core::{NodeId, OverlayId};
 use opus_ipc::tunnel::Tunnel;
-use opus_places::Claimant;
+use opus_places::{Claimant, ClientPermit};
 pub use opus_site::routes::{Target, Unreached};
 use opus_site::{Refusal, routes::Replica};
 pub use opus_tunnel::Via;
@@ -70,7 +70,7 @@ use self::{
     sessions::Sessions, socket::MeteredClient,
 };
 pub use self::{
-    clients::{ClientPermit, LimitWarning, raise_file_limit},
+    clients::{LimitWarning, raise_file_limit},
     hosts::{connect_any, resolve_host},
     probe::probe,
     proxy_header::PROXY_HEADER_LOCAL,
@@ -171,12 +171,19 @@ impl Tunnels {
 
     /// Waits until the limits admit another client.
     pub async fn admit(&self, claimant: Claimant) -> ClientPermit {
-        self.clients().admit(&self.handle, claimant).await
+        let clients = self.clients();
+        clients
+            .admission
+            .admit(claimant, || clients.limit(&self.handle))
+            .await
     }
 
     /// Admits a client if the limits allow that now.
     pub fn try_admit(&self, claimant: Claimant) -> Option<ClientPermit> {
-        self.clients().try_admit(&self.handle, claimant)
+        let clients = self.clients();
+        clients
+            .admission
+            .try_admit(claimant, clients.limit(&self.handle))
     }
 
     /// Checks the encoded `permits` of a client, before [`Self::connect`]. With any, it waits for
@@ -210,6 +217,19 @@ impl Tunnels {
     pub async fn authorize_gateway(&self, service: &Subscription) -> Result<(), Refusal> {
         let permits = self.permits.of_service(service.overlay, PermitScope::All);
         self.authorize(service, permits).await
+    }
+
+    /// Like [`Self::authorize_gateway`], for a known service without a subscription.
+    pub async fn authorize_mirror(
+        &self,
+        app: opus_apps::AppRef,
+        service: OverlayId,
+    ) -> Result<(), Refusal> {
+        let permits = self.permits.of_service(service, PermitScope::All);
+        let verdict = self
+            .handle
+            .ask(move |core| core.admit_client(&app, &permits));
+        verdict.await.unwrap_or(Err(Refusal::Draining))
     }
 
     /// Connects to a replica of `service`, trying all of them for some seconds.

@@ -114,14 +114,6 @@ pub(super) enum Command {
     /// Enter the sandbox and run a component (internal)
     #[command(hide = true)]
     Component(ComponentArgs),
-    /// Serve a deployed site on the listener at standard input (internal)
-    #[command(hide = true)]
-    ServeSite {
-        /// Directory of the site's pieces
-        dir: std::path::PathBuf,
-        /// Digest of its manifest
-        manifest: opus_fetch::Digest,
-    },
     /// Install or remove the system service
     Service(super::service::ServiceArgs),
     /// List the environment variables

@@ -1,6 +1,7 @@
 //! `deploy`: makes a folder or a component the next release of a hosted service.
 
 mod earlier;
+mod warnings;
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
@@ -8,7 +9,7 @@ use opus_apps::{
     Access, Allowed, AppKind, COPIES_MAX, Content, ContentKind, HostPermit, PeerName, PermitClaim,
     PermitRole, Release, Rollout, Spec,
 };
-use opus_content::{Package, UploadError, set_release, upload};
+use opus_content::{Package, PackageOptions, UploadError, set_release, upload};
 use opus_core::NodeId;
 use opus_ipc::{
     client::Client,
@@ -38,9 +39,12 @@ const SHORTFALL_PATIENCE: Duration = Duration::from_secs(2);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of skipped paths that are named.
 const SKIPPED_MAX: usize = 10;
+/// Size of the options that a spec records, bytes. Overflow: dropping the others causes no warning.
+const OPTIONS_BYTES_MAX: usize = 1 << 10;
 
 /// Arguments of `deploy`.
 #[derive(Debug, clap::Args)]
+#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 pub(super) struct DeployArgs {
     /// Folder of a static site, or file of a wasi:http component
     #[arg(required_unless_present = "rollback")]
@@ -58,6 +62,9 @@ pub(super) struct DeployArgs {
     /// Answer unknown paths of a site with index.html
     #[arg(long)]
     spa: bool,
+    /// Include names that begin with a dot, except .git, .hg, .svn and .env
+    #[arg(long)]
+    dotfiles: bool,
     /// Set a variable for a component; every node can read it
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_variable)]
     env: Vec<(String, String)>,
@@ -68,7 +75,7 @@ pub(super) struct DeployArgs {
     #[arg(long, value_name = "PEER", value_parser = PeerName::from_input)]
     host: Vec<PeerName>,
     /// Return to the previous content
-    #[arg(long, conflicts_with_all = ["path", "spa", "env"])]
+    #[arg(long, conflicts_with_all = ["path", "spa", "env", "dotfiles"])]
     rollback: bool,
 }
 
@@ -105,6 +112,12 @@ pub(super) async fn deploy(
     if !args.host.is_empty() && !args.private && private.is_none() {
         return Err(Failure::usage("--host needs --private"));
     }
+    match &known {
+        _ if args.rollback => {}
+        Some(known) => warnings::of_dropped_options(known, &args.options()),
+        None => warnings::of_namesake(&client, &name).await?,
+    }
+
     let before = EarlierState::read(&client, &name.to_string(), known).await?;
     if package.is_none() {
         before.check_rollback(client.welcome().id)?;
@@ -144,6 +157,7 @@ pub(super) async fn deploy(
         .await?;
     let lines = deployment.spread(&mut app).await?;
     deployment.undo_if_unserved(&mut app, &lines).await?;
+    warnings::of_ignored_rules(client, &app.app).await;
     deployment.conclude(&app, &lines, output)
 }
 
@@ -180,12 +194,30 @@ async fn prepare(
 }
 
 impl DeployArgs {
+    /// The options that an update must repeat.
+    fn options(&self) -> Vec<String> {
+        let flags = [("--spa", self.spa), ("--dotfiles", self.dotfiles)].into_iter();
+        let flags = flags
+            .filter(|&(_, is_set)| is_set)
+            .map(|(flag, _)| flag.to_owned());
+        let variables: BTreeSet<_> = self
+            .env
+            .iter()
+            .map(|(key, _)| format!("--env {key}"))
+            .collect();
+        flags.chain(variables).collect()
+    }
+
     fn package(&self) -> Result<Option<Package>, Failure> {
         let Some(path) = &self.path else {
             return Ok(None);
         };
-        let package = Package::read(path, self.spa, self.env.clone())
-            .map_err(|it| Failure::failed(it.to_string()))?;
+        let options = PackageOptions {
+            is_spa: self.spa,
+            env: self.env.clone(),
+            has_dotfiles: self.dotfiles,
+        };
+        let package = Package::read(path, options).map_err(|it| Failure::failed(it.to_string()))?;
         let is_site = package.release.kind == ContentKind::Site;
         let has_index = package.files.iter().any(|it| it.path == "index.html");
         if is_site && !self.env.is_empty() {
@@ -196,6 +228,11 @@ impl DeployArgs {
             return Err(Failure::usage("--spa needs a folder with index.html"));
         } else if is_site && !has_index {
             warn("the folder has no index.html, so the path / answers 404");
+        }
+        for line in package.overridden_lines.iter().take(SKIPPED_MAX) {
+            warn(&format!(
+                "_redirects, line {line}: a file has this path, and wins; to redirect, write 301!"
+            ));
         }
         for path in package.skipped.iter().take(SKIPPED_MAX) {
             note(&format!(
@@ -224,6 +261,13 @@ impl Deployment<'_> {
             rollout,
         );
         content.copies = self.args.copies.unwrap_or(content.copies);
+        if !self.args.rollback {
+            content.options = self.args.options();
+            while content.options.concat().len() > OPTIONS_BYTES_MAX {
+                content.options.pop();
+            }
+        }
+
         let mut hosts: BTreeSet<_> = self.args.host.iter().map(|it| it.0).collect();
         if hosts.is_empty() && content.copies > 0 {
             hosts.extend(content.hosts.iter().map(|it| it.node));

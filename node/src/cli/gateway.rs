@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-use opus_apps::pasted;
+use opus_apps::{PeerName, pasted};
 use opus_config::{Gate, GateUrl};
-use opus_ipc::message::{NodeDoctor, NodeLimitSet};
+use opus_ipc::message::{NodeDoctor, NodeLimitSet, NodeStatus};
 use opus_tls::AcmeOptions;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -43,7 +43,7 @@ enum GatewayCommand {
 struct NewGateway {
     /// The service, as NAME.OWNER or a local name
     app: String,
-    #[arg(help = "http://HOST, https://HOST or tls://HOST, with an optional port; or IP:PORT")]
+    #[arg(help = "http[s]://HOST[:PORT][/PATH], tls://HOST[:PORT] or IP:PORT; HOST may be *.NAME")]
     #[arg(value_parser = pasted::parse::<GateUrl>)]
     url: GateUrl,
     /// PEM file with the certificate chain. The node follows its changes
@@ -52,6 +52,19 @@ struct NewGateway {
     /// PEM file with the certificate's private key
     #[arg(long, value_name = "FILE", requires = "cert")]
     cert_key: Option<PathBuf>,
+    /// Redirect the visitors of this host to the URL, such as those of www.example.org
+    #[arg(long, value_name = "HOST")]
+    redirect_from: Vec<String>,
+    /// Keep the X-Forwarded headers of a proxy at these addresses
+    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
+    trusted_proxy: Vec<String>,
+    /// Answer DNS for the host on port 53, and print the records that delegate it
+    #[arg(long)]
+    dns: bool,
+    /// The other gateways of the host. Each of them must name this node too
+    #[arg(long, value_name = "PEER", num_args = 1.., value_delimiter = ',')]
+    #[arg(value_parser = PeerName::from_input)]
+    with: Vec<PeerName>,
     #[command(flatten)]
     acme: AcmeOptions,
     #[command(flatten)]
@@ -78,10 +91,20 @@ pub(super) async fn gateway(
         let values = BTreeMap::from([(key.to_owned(), value)]);
         client.call(&NodeLimitSet { values }).await?;
     }
+    let added = match &args.command {
+        Some(GatewayCommand::Add(new)) => Some(new),
+        Some(GatewayCommand::Remove { .. }) | None => None,
+    };
+    let is_pending = |check: &opus_ipc::message::Check| {
+        check.ok
+            && check.cause.is_some()
+            && added.is_some_and(|new| check.name.ends_with(&format!("={}", new.url)))
+    };
+
     let checks = loop {
         let mut checks = client.call(&NodeDoctor {}).await?;
         checks.retain(|it| it.name.starts_with("gateway "));
-        if Instant::now() >= deadline || !checks.iter().any(|it| it.ok && it.cause.is_some()) {
+        if Instant::now() >= deadline || !checks.iter().any(is_pending) {
             break checks;
         }
         sleep(Duration::from_millis(200)).await;
@@ -98,8 +121,56 @@ pub(super) async fn gateway(
             warn(&format!("{url} has a problem; {fix}"));
         }
     }
-    let head = ["URL", "APP", "STATE"];
-    output.done(&documents, |to| table(to, &head, rows.into_iter()))
+
+    let mut records = Vec::new();
+    if let Some(new) = added.filter(|new| new.dns) {
+        records = delegation(
+            new,
+            client.welcome().id,
+            &client.call(&NodeStatus {}).await?.listen,
+        );
+        for document in documents
+            .iter_mut()
+            .filter(|document| document["url"] == new.url.to_string())
+        {
+            document["records"] = json!(records);
+        }
+    }
+    output.done(&documents, |to| {
+        table(to, &["URL", "APP", "STATE"], rows.into_iter())?;
+        if !records.is_empty() {
+            writeln!(
+                to,
+                "\nAdd these records, and those of the other gateways, to the parent zone:"
+            )?;
+        }
+        records
+            .iter()
+            .try_for_each(|record| writeln!(to, "{record}"))
+    })
+}
+
+/// The records that make `node`, with these multiaddresses, a name server of the entry's hosts.
+fn delegation(new: &NewGateway, node: opus_core::NodeId, addresses: &[String]) -> Vec<String> {
+    let direct = addresses
+        .iter()
+        .filter(|address| !address.contains("/p2p-circuit"));
+    let ips = opus_runtime::widest_ips(
+        direct.filter_map(|address| address.split('/').nth(2)?.parse().ok()),
+    );
+
+    let mut records = Vec::new();
+    for host in [&new.url.host].into_iter().chain(&new.redirect_from) {
+        let server = crate::names::server_name(node, host);
+        records.push(format!("{host}. IN NS {server}"));
+        for ip in &ips {
+            records.push(format!(
+                "{server} IN {} {ip}",
+                if ip.is_ipv4() { "A" } else { "AAAA" }
+            ));
+        }
+    }
+    records
 }
 
 /// The entry in the syntax of the setting. Errors: the options do not fit the URL.
@@ -110,7 +181,16 @@ fn entry(app: &str, new: &NewGateway) -> Result<String, String> {
         let absolute = std::path::absolute(path).unwrap_or_else(|_| path.clone());
         absolute.display().to_string()
     };
+    let list = |values: &[String]| (!values.is_empty()).then(|| values.join(" "));
+    let peers: Vec<_> = new.with.iter().map(PeerName::to_string).collect();
     for (name, value) in [
+        (
+            "redirect-from",
+            list(&new.redirect_from).map(|hosts| hosts.to_lowercase()),
+        ),
+        ("trusted-proxy", list(&new.trusted_proxy)),
+        ("dns", new.dns.then(|| "on".to_owned())),
+        ("with", list(&peers)),
         ("cert", new.cert.as_ref().map(absolute)),
         ("cert-key", new.cert_key.as_ref().map(absolute)),
         ("acme-contact", new.acme.contact.clone()),

@@ -1,6 +1,12 @@
 //! The entry points for clients of services: DNS, gateways, and tunnels to local replicas.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::FutureExt;
 use opus_config::{Config, Gate, GateScheme, keys, preflight::check, settings::Settings};
@@ -16,7 +22,7 @@ use tokio::{
 
 use super::{ListenError, RunError};
 use crate::{
-    gateway::{self, Entrance, VirtualHost},
+    gateway::{self, Entrance, GatewayGroups, Mirrors, ServiceView, Upstream, VirtualHost},
     names::{self, Server},
 };
 
@@ -32,6 +38,17 @@ const CERTIFICATE_FIX: &str = "for --cert and --cert-key, give PEM files that th
 pub(super) struct Frontends {
     _names: Option<Server>,
     _tasks: JoinSet<()>,
+    groups: GatewayGroups,
+}
+
+impl Frontends {
+    /// Serves until resolvers have forgotten this gateway, if others share its names.
+    pub(super) async fn hand_over(&self, limit: Duration) {
+        if self.groups.leave() {
+            tracing::info!("sending visitors to the other gateways; a second signal stops at once");
+            tokio::time::sleep(limit.min(names::DELEGATED_TTL + 2 * CHECK_INTERVAL)).await;
+        }
+    }
 }
 
 /// The gateways that are open. They close when this is dropped.
@@ -39,6 +56,10 @@ struct Gateways {
     tunnels: Tunnels,
     open: Vec<(GatePort, SocketAddr, JoinHandle<()>)>,
     hosts: watch::Sender<Vec<Arc<VirtualHost>>>,
+    mirrors: Mirrors,
+    groups: GatewayGroups,
+    /// For entries with `--dns`. A local resolver may have the port at other addresses.
+    name_servers: BTreeMap<IpAddr, Server>,
 }
 
 /// A listen address, and its entry unless the port is shared.
@@ -64,7 +85,11 @@ pub(super) async fn open(settings: &Settings, tunnels: Tunnels) -> Result<Fronte
     let mut tasks = JoinSet::new();
     tasks.spawn(tunnel::serve(tunnels.clone()).boxed());
     tasks.spawn(tunnel::verify(tunnels.clone()).boxed());
+    let groups = GatewayGroups::new(tunnels.clone());
     let mut gateways = Gateways {
+        mirrors: Mirrors::new(tunnels.clone()),
+        groups: groups.clone(),
+        name_servers: BTreeMap::new(),
         tunnels,
         open: Vec::new(),
         hosts: watch::Sender::default(),
@@ -77,10 +102,12 @@ pub(super) async fn open(settings: &Settings, tunnels: Tunnels) -> Result<Fronte
         }
     }
     gateways.set(&config, false).await;
+    tasks.spawn(groups.clone().run(gateways.hosts.subscribe()).boxed());
     tasks.spawn(gateways.follow(changes).boxed());
     Ok(Frontends {
         _names: names,
         _tasks: tasks,
+        groups,
     })
 }
 
@@ -91,11 +118,13 @@ fn limit_clients(tunnels: &Tunnels, config: &Config) {
 
 impl Gateways {
     async fn follow(mut self, mut changes: watch::Receiver<Arc<Config>>) {
+        let mut specs = self.tunnels.handle().hosting().mirrored_specs().subscribe();
         loop {
             let has_any = !self.tunnels.gateways().borrow().is_empty();
             tokio::select! {
                 result = changes.changed() => if result.is_err() { return },
                 () = tokio::time::sleep(CHECK_INTERVAL), if has_any => {}
+                Ok(()) = specs.changed() => {}
             }
             let config = changes.borrow_and_update().clone();
             limit_clients(&self.tunnels, &config);
@@ -121,11 +150,22 @@ impl Gateways {
         }
         let before = self.tunnels.gateways().borrow().clone();
         let (mut hosts, mut states) = (Vec::new(), Vec::new());
+        let dns = self
+            .serve_dns(is_running && gates.iter().any(Gate::has_dns))
+            .await;
         for gate in gates {
-            let (is_open, mut check) = match self.open_one(gate, config, &mut hosts) {
-                Ok(Some(host)) if is_running => (true, check_host(&host).await),
-                Ok(_) => (true, check("", None, "")),
-                Err(check) => (false, check),
+            let first = hosts.len();
+            let opened = match &dns {
+                Err(error) if gate.has_dns() => Err(unbound(gate, 53, error)),
+                _ => self.open_one(gate, config, &mut hosts),
+            };
+            let (is_open, mut check) = match opened {
+                Ok(()) if is_running => (true, self.check_entry(&hosts[first..]).await),
+                Ok(()) => (true, check("", None, "")),
+                Err(check) => {
+                    hosts.truncate(first);
+                    (false, check)
+                }
             };
             check.name = format!("gateway {}={}", gate.app, gate.url);
             if let Some(cause) = check.cause.clone().filter(|_| !check.ok)
@@ -150,46 +190,145 @@ impl Gateways {
         let handle = self.tunnels.handle();
         handle.order(|core| core.replicas().set_gateways(addresses));
         self.hosts.send_replace(hosts);
+        self.mirrors
+            .retain(|| {
+                self.hosts
+                    .borrow()
+                    .iter()
+                    .filter_map(|host| host.upstream.mirrored())
+                    .collect()
+            })
+            .await;
         // Each change wakes all connections.
         if states != before {
             self.tunnels.gateways().send_replace(states);
         }
     }
 
-    /// Opens an entry or keeps it open. One with a host name is added to `hosts`, and returned.
+    /// Opens an entry or keeps it open. Its host names are added to `hosts`.
     fn open_one(
         &mut self,
         gate: &Gate,
         config: &Config,
         hosts: &mut Vec<Arc<VirtualHost>>,
-    ) -> Result<Option<Arc<VirtualHost>>, Check> {
-        let (url, port) = (&gate.url, gate.url.listen.port());
-        self.bind(port_of(gate)).map_err(|error| {
-            let fix = if error.kind() == io::ErrorKind::PermissionDenied {
-                "use a port from 1024 on, or: sudo sysctl net.ipv4.ip_unprivileged_port_start=80"
-            } else {
-                "stop the program or the gateway that has the port, or choose another port"
-            };
-            failed(gate, &format!("cannot listen on port {port}: {error}"), fix)
-        })?;
-        if url.scheme == GateScheme::Tcp {
-            return Ok(None);
+    ) -> Result<(), Check> {
+        self.bind(port_of(gate))
+            .map_err(|error| unbound(gate, gate.url.listen.port(), &error))?;
+        if gate.url.scheme == GateScheme::Tcp {
+            return Ok(());
         }
-        let is_tls = url.scheme != GateScheme::Http;
-        if let Some(other) = hosts.iter().find(|it| it.serves(&url.host, port, is_tls)) {
-            let cause = format!("the host is taken by {}", other.gate.app);
-            let fix = format!("opus-node gateway remove {}", other.gate.url);
-            return Err(failed(gate, &cause, &fix));
+
+        for name in [&*gate.url.host]
+            .into_iter()
+            .chain(gate.list("redirect-from"))
+        {
+            if let Some(other) = hosts.iter().find(|other| other.collides_with(gate, name)) {
+                let cause = format!("the host is taken by {}", other.gate.app);
+                let fix = format!("opus-node gateway remove {}", other.gate.url);
+                return Err(failed(gate, &cause, &fix));
+            }
+            let host = self.open_host(gate, name, config, hosts);
+            hosts.push(host.map_err(|cause| failed(gate, &cause, CERTIFICATE_FIX))?);
         }
-        hosts.push(
-            match self.hosts.borrow().iter().find(|it| *it.gate == *gate) {
-                Some(open) => Arc::clone(open),
-                None => VirtualHost::new(gate.clone(), self.tunnels.clone(), &config.data_dir)
-                    .map_err(|cause| failed(gate, &cause, CERTIFICATE_FIX))?
-                    .into(),
-            },
-        );
-        Ok(hosts.last().cloned())
+        Ok(())
+    }
+
+    /// The entries for one name share their certificate, unless they have different options.
+    fn open_host(
+        &self,
+        gate: &Gate,
+        name: &str,
+        config: &Config,
+        hosts: &[Arc<VirtualHost>],
+    ) -> Result<Arc<VirtualHost>, String> {
+        let siblings = config
+            .frontends
+            .gateway
+            .iter()
+            .filter(|other| other.url.host == name && other.url.listen == gate.url.listen);
+        let options = [gate]
+            .into_iter()
+            .chain(siblings)
+            .map(Gate::tls_options)
+            .find(|options| !options.is_empty())
+            .unwrap_or_default();
+        let open = self.hosts.borrow();
+        let mut alike = open
+            .iter()
+            .chain(hosts)
+            .filter(|host| host.name == name && host.tls_options == options);
+        if let Some(same) = alike.clone().find(|host| *host.gate == *gate) {
+            return Ok(Arc::clone(same));
+        }
+
+        let mut host = VirtualHost::new(gate.clone(), name, Upstream::new(gate, &self.mirrors));
+        host.tls_options.clone_from(&options);
+        if gate.url.scheme == GateScheme::Https {
+            let shared = alike.find_map(|other| other.certificate.clone());
+            host.certificate =
+                Some(shared.map_or_else(|| host.new_certificate(&config.data_dir), Ok)?);
+        }
+        Ok(host.into())
+    }
+
+    /// Answers DNS at this node's addresses while that `is_wanted`. Errors: it can at none.
+    async fn serve_dns(&mut self, is_wanted: bool) -> io::Result<()> {
+        let handle = self.tunnels.handle();
+        let mut ips = Vec::new();
+        if is_wanted {
+            ips = handle
+                .ask(|core| core.ips().listening)
+                .await
+                .unwrap_or_default();
+        }
+        if !ips.iter().all(IpAddr::is_loopback) {
+            ips.retain(|ip| !ip.is_loopback());
+        }
+        self.name_servers.retain(|ip, _| ips.contains(ip));
+        ips.retain(|ip| !self.name_servers.contains_key(ip));
+
+        let mut result = Ok(());
+        for ip in ips {
+            match names::start_delegated(ip, self.groups.clone(), handle.clone()).await {
+                Ok(server) => drop(self.name_servers.insert(ip, server)),
+                Err(error) => result = result.and(Err(error)),
+            }
+        }
+        if self.name_servers.is_empty() {
+            result
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The worst finding among the names of one entry.
+    async fn check_entry(&self, hosts: &[Arc<VirtualHost>]) -> Check {
+        let mut checks = vec![check("", None, "")];
+        for host in hosts {
+            checks.push(check_host(host).await);
+        }
+        let worst = checks
+            .into_iter()
+            .min_by_key(|check| (check.ok, check.cause.is_none()))
+            .expect("there is one");
+
+        let silent = hosts
+            .first()
+            .and_then(|host| Some((host, self.groups.silent_peer(&host.name)?)));
+        match silent {
+            Some((host, peer)) if worst.cause.is_none() => {
+                let cause = format!(
+                    "it serves, but its peer {} is silent",
+                    opus_swarm::peer_id(&peer)
+                );
+                failed(
+                    &host.gate,
+                    &cause,
+                    "start that node, and name this one there with --with",
+                )
+            }
+            Some(_) | None => worst,
+        }
     }
 
     fn bind(&mut self, port: GatePort) -> io::Result<()> {
@@ -225,18 +364,44 @@ fn port_of(gate: &Gate) -> GatePort {
 }
 
 async fn check_host(host: &VirtualHost) -> Check {
-    let refusal = host.upstream.refresh().await.err();
-    if let Some(cause) = refusal.map(|it| it.to_string()).or(host.failure()) {
+    let view = host.upstream.refresh().await;
+    if let Some(cause) = view
+        .as_ref()
+        .err()
+        .map(ToString::to_string)
+        .or(host.failure())
+    {
         let fix = "check the service with opus-node app show, or remove its gateway";
         return failed(&host.gate, &cause, fix);
     }
     let certificate = host.certificate.as_ref();
     let mut passed = check("", None, "");
     passed.cause = certificate.and_then(opus_tls::Certificate::problem);
-    match certificate.and_then(opus_tls::Certificate::failure) {
-        Some(cause) => failed(&host.gate, &passed.cause.unwrap_or(cause), CERTIFICATE_FIX),
-        None => passed,
+    if let Some(cause) = certificate.and_then(opus_tls::Certificate::failure) {
+        return failed(&host.gate, &passed.cause.unwrap_or(cause), CERTIFICATE_FIX);
     }
+
+    if let Ok(ServiceView::Site(mirror)) = view
+        && let Some((cause, fix)) = mirror.problem()
+    {
+        if let Some(fix) = fix {
+            return failed(&host.gate, &cause, fix);
+        }
+        passed.cause.get_or_insert(cause);
+    }
+    passed
+}
+
+fn unbound(gate: &Gate, port: u16, error: &io::Error) -> Check {
+    let fix = if error.kind() == io::ErrorKind::PermissionDenied {
+        let lowest = port.min(80);
+        &format!(
+            "use a port from 1024 on, or: sudo sysctl net.ipv4.ip_unprivileged_port_start={lowest}"
+        )
+    } else {
+        "stop the program or the gateway that has the port, or choose another port"
+    };
+    failed(gate, &format!("cannot listen on port {port}: {error}"), fix)
 }
 
 fn failed(gate: &Gate, cause: &str, fix: &str) -> Check {

@@ -12,29 +12,27 @@ use std::{
     time::Duration,
 };
 
+use hyper::{Request, body::Incoming};
 use opus_config::{Config, Metrics, wall_clock::since_1970};
+use opus_http::{Arrival, Dialect, Port, Pressure, Responder, Terms};
 use opus_ipc::message::Fault;
+use opus_places::{Admission, Claimant, Door};
 use opus_runtime::{
     page::{self, metrics::Series},
     service::NodeService,
 };
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     sync::Mutex,
     task::AbortHandle,
-    time::{sleep, timeout},
+    time::timeout,
 };
 
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use self::http::fuzz_request;
-use self::{
-    connections::{Busy, Connections},
-    http::{Access, HEAD_BYTES_MAX, Refusal, Resource, Response},
-};
+use self::http::{Access, HEAD_BYTES_MAX, Refusal, Resource, Response};
 use super::ListenError;
 
-mod connections;
 mod http;
 
 /// Ports of the default listener, in the order in which it tries them.
@@ -43,11 +41,18 @@ const PORTS: RangeInclusive<u16> = 4880..=4889;
 /// Time limit for each step: reading the request, rendering, and writing the response.
 const STEP_LIMIT: Duration = Duration::from_secs(5);
 
-/// Pause after a failed `accept`, such as with too many open files.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
+/// Overflow: idle connections close. A real client sends its request within one tick.
+const CONNECTIONS_MAX: usize = 64;
 
-/// Maximum bytes that are read and discarded after a response.
-const DISCARD_BYTES_MAX: u64 = 64 << 10;
+const TERMS: Terms = Terms {
+    dialect: Dialect::OneRequest,
+    head_bytes: HEAD_BYTES_MAX,
+    head: STEP_LIMIT,
+    idle: STEP_LIMIT,
+    stall: STEP_LIMIT,
+    quiet: None,
+    tick: Duration::from_millis(100),
+};
 
 /// Starts the listener that the configuration asks for. Returns its task and the URL of the page.
 ///
@@ -80,9 +85,13 @@ pub(super) async fn start(
         service: service.clone(),
         is_local,
         series: Mutex::default(),
+        admission: Admission::default(),
     });
     Ok((
-        opus_transport::task::spawn(server.accept(listener)).abort_handle(),
+        opus_transport::task::spawn(async move {
+            opus_http::listen(&listener, server).await;
+        })
+        .abort_handle(),
         page,
     ))
 }
@@ -130,57 +139,85 @@ struct Server {
     /// Locked for each rendering. That keeps statuses in order, and gives the node's loop at most
     /// one request at a time.
     series: Mutex<Series>,
+    admission: Admission,
 }
 
-impl Server {
-    /// Answers requests until it is dropped.
-    #[expect(clippy::infinite_loop, reason = "the task is aborted with the node")]
-    async fn accept(self: Arc<Self>, listener: TcpListener) {
-        let mut connections = Connections::default();
-        loop {
-            let Ok((stream, client)) = listener.accept().await else {
-                sleep(ACCEPT_PAUSE).await;
-                continue;
-            };
-            let Ok(own) = stream.local_addr() else {
-                continue;
-            };
-            let access = if self.is_local {
-                Access::Local
-            } else if self.service.may_scrape(client.ip(), own.ip()) {
-                Access::Scraper
-            } else {
-                Access::Denied(client.ip().to_canonical())
-            };
-            let server = Arc::clone(&self);
-            let exchange = move |busy| async move {
-                if let Err(error) = server.exchange(stream, access, busy).await {
-                    tracing::debug!(%error, "failed to answer an HTTP request");
-                }
-            };
-            let is_denied = matches!(access, Access::Denied(_));
-            connections.spawn(is_denied, exchange).await;
+struct PageClient {
+    server: Arc<Server>,
+    access: Access,
+}
+
+impl Port for Server {
+    fn admission(&self) -> &Admission {
+        &self.admission
+    }
+
+    fn limit(&self) -> usize {
+        CONNECTIONS_MAX
+    }
+
+    fn arrival(&self, stream: &TcpStream, from: SocketAddr) -> Arrival {
+        match self.access(stream, from) {
+            Access::Local | Access::Scraper => {
+                Arrival::Blocking(Claimant::new(Door::Program, Some(from.ip())))
+            }
+            // A client that only gets a refusal never displaces another.
+            Access::Denied(_) if self.admission.places().count() >= CONNECTIONS_MAX / 2 => {
+                Arrival::Refused
+            }
+            Access::Denied(ip) => Arrival::Queued(Claimant::visitor(ip)),
         }
     }
 
-    async fn exchange(&self, mut stream: TcpStream, access: Access, busy: Busy) -> io::Result<()> {
-        let route = timeout(STEP_LIMIT, read(&mut stream, access)).await??;
-        let response = match route {
-            Ok(route) => match busy.during(timeout(STEP_LIMIT, self.render(route))).await {
-                Ok(Ok(response)) => response,
-                Ok(Err(fault)) => Refusal::Unavailable(fault.to_string()).into(),
-                Err(_) => Refusal::Unavailable("the node is too busy".to_owned()).into(),
+    async fn serve(self: Arc<Self>, stream: TcpStream, from: SocketAddr) -> io::Result<()> {
+        let access = self.access(&stream, from);
+        opus_http::serve(
+            stream,
+            TERMS,
+            Arc::new(PageClient {
+                server: self,
+                access,
+            }),
+        )
+        .await
+    }
+}
+
+impl Responder for PageClient {
+    type Body = String;
+
+    async fn respond(&self, request: Request<Incoming>) -> Response {
+        let refusal = match http::route(&request.into_parts().0, self.access) {
+            Ok(route) => match timeout(STEP_LIMIT, Box::pin(self.server.render(route))).await {
+                Ok(Ok(response)) => return response,
+                Ok(Err(fault)) => Refusal::Unavailable(fault.to_string()),
+                Err(_) => Refusal::Unavailable("the node is too busy".to_owned()),
             },
-            Err(refusal) => Response::from(refusal),
+            Err(refusal) => refusal,
         };
-        let write = async {
-            stream.write_all(response.encode().as_bytes()).await?;
-            stream.shutdown().await?;
-            // Closing with unread input resets the connection, which can destroy the response.
-            let mut rest = stream.take(DISCARD_BYTES_MAX);
-            tokio::io::copy(&mut rest, &mut tokio::io::sink()).await
-        };
-        timeout(STEP_LIMIT, write).await?.map(drop)
+        refusal.into()
+    }
+
+    fn on_tick(&self) -> Pressure {
+        if self.server.admission.was_full_within(TERMS.tick) {
+            Pressure::Crowded
+        } else {
+            Pressure::Calm
+        }
+    }
+}
+
+impl Server {
+    fn access(&self, stream: &TcpStream, from: SocketAddr) -> Access {
+        let may_scrape =
+            |own: SocketAddr| self.service.may_scrape(from.ip(), own.ip().to_canonical());
+        if self.is_local {
+            Access::Local
+        } else if stream.local_addr().is_ok_and(may_scrape) {
+            Access::Scraper
+        } else {
+            Access::Denied(from.ip())
+        }
     }
 
     async fn render(&self, route: Resource) -> Result<Response, Fault> {
@@ -191,25 +228,13 @@ impl Server {
                 let _turn = self.series.lock().await;
                 let status = self.service.status().await?;
                 let html = page::render(&status, &overview, since_1970().as_secs());
-                Response::ok("text/html; charset=utf-8", html)
+                http::response("text/html; charset=utf-8", html)
             }
             Resource::Metrics(format) => {
                 let mut series = self.series.lock().await;
                 let text = self.service.metrics(&mut series).await?;
-                Response::ok(format.content_type(), format.convert(text))
+                http::response(format.content_type(), format.convert(text))
             }
         })
     }
-}
-
-/// Reads the head of a request.
-async fn read(stream: &mut TcpStream, access: Access) -> io::Result<Result<Resource, Refusal>> {
-    let mut head = Vec::with_capacity(1 << 10);
-    let mut stream = stream.take(HEAD_BYTES_MAX as u64);
-    while stream.read_buf(&mut head).await? > 0 {
-        if let Some(route) = http::route(&head, access) {
-            return Ok(route);
-        }
-    }
-    Ok(Err(Refusal::Malformed))
 }

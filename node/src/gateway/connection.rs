@@ -3,14 +3,13 @@
 use std::{
     io,
     net::{IpAddr, SocketAddr},
-    pin::pin,
-    sync::Arc,
+    sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
 
 use futures::FutureExt;
-use hyper::{server::conn::http1, service::service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
+use opus_http::{Dialect, Terms};
 use opus_runtime::tunnel::{EndStream, Target, Tunnels};
 use opus_transport::{
     task::lock,
@@ -19,7 +18,8 @@ use opus_transport::{
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
-    time::{Instant, interval_at, timeout},
+    sync::Semaphore,
+    time::timeout,
 };
 use tokio_rustls::{
     StartHandshake,
@@ -28,18 +28,23 @@ use tokio_rustls::{
 
 use super::{
     host::{VirtualHost, VirtualHosts},
-    upstream::{BUFFER_MAX, Pool},
+    replicas::{BUFFER_MAX, Pool},
     visitor::Visitor,
 };
 
 /// Timeout for the first byte, and for each half of a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for the complete headers of the next request.
-const HEADERS_TIMEOUT: Duration = Duration::from_secs(20);
-/// Interval of the checks for silence. At a full node, that much of it ends an idle connection.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Time without traffic after which a body is cut.
-const STALL_TIMEOUT: Duration = Duration::from_secs(90);
+
+const TERMS: Terms = Terms {
+    dialect: Dialect::Both,
+    head_bytes: 64 << 10,
+    head: Duration::from_secs(20),
+    // As in nginx. A reader's next click then needs no handshake.
+    idle: Duration::from_secs(75),
+    stall: Duration::from_secs(90),
+    quiet: None,
+    tick: Duration::from_secs(1),
+};
 
 /// Serves a visitor until its connection ends.
 pub(super) async fn serve(
@@ -59,12 +64,13 @@ pub(super) async fn serve(
         port,
         is_tls: first == [opus_tls::HANDSHAKE],
         hosts,
-        gateway: tunnels.handle().me(),
+        is_remote,
+        tunnels: tunnels.clone(),
+        gateway: OnceLock::new(),
         pool: Pool::default(),
-        traffic: is_remote.then(|| traffic.clone()),
-        entry: None.into(),
-        service: None.into(),
-        active_at: Instant::now().into(),
+        latest: None.into(),
+        place: Semaphore::new(1).into(),
+        exchanges: Mutex::default(),
         is_unframed: false.into(),
         websocket: None.into(),
     });
@@ -78,13 +84,21 @@ pub(super) async fn serve(
     } else {
         serve_http(stream, &visitor, tunnels).boxed()
     };
-    let entry = || lock(&visitor.entry).as_deref().cloned();
-    super::until_removed(tunnels, entry, served).await
+    served.await
 }
 
-async fn serve_tls(mut stream: EndStream, visitor: &Visitor, tunnels: &Tunnels) -> io::Result<()> {
+async fn serve_tls(
+    mut stream: EndStream,
+    visitor: &Arc<Visitor>,
+    tunnels: &Tunnels,
+) -> io::Result<()> {
     let (hello, received) = timeout(HANDSHAKE_TIMEOUT, read_hello(&mut stream)).await??;
-    let named = visitor.host(hello.client_hello().server_name().unwrap_or_default());
+    let name = hello
+        .client_hello()
+        .server_name()
+        .unwrap_or_default()
+        .to_owned();
+    let named = visitor.find(|host| host.serves(&name, visitor.port, true));
     // An unknown name gets any certificate of the port, and then a 404.
     let has_certificate = |host: &VirtualHost| {
         host.certificate.is_some() && host.gate.url.listen.port() == visitor.port
@@ -105,15 +119,25 @@ async fn serve_tls(mut stream: EndStream, visitor: &Visitor, tunnels: &Tunnels) 
         drop(host);
         return serve_http(stream, visitor, tunnels).await;
     }
-    let view = host.upstream.view().await?;
-    visitor.enter(&host, &view);
-    let target = Target::first_of(view.service.overlay);
-    let replica = tunnels.connect(&view.service, target, Some(visitor.address));
+    let service = host
+        .upstream
+        .links
+        .subscribe()
+        .await
+        .map_err(io::Error::other)?;
+    visitor.enter(&host, service.overlay);
+    let target = Target::first_of(service.overlay);
+    let replica = tunnels.connect(&service, target, Some(visitor.address));
     let mut replica = replica.await.map_err(io::Error::other)?.into_stream();
     replica.write_all(&received).await?;
     replica.flush().await?;
     let app = Some(target.service);
-    tunnels.carry_streams(stream, replica, app).await
+    super::until_removed(
+        tunnels,
+        &host.gate,
+        tunnels.carry_streams(stream, replica, app).boxed(),
+    )
+    .await
 }
 
 /// Reads the first message of a handshake. Also returns all bytes that were received.
@@ -134,40 +158,29 @@ async fn read_hello(stream: &mut EndStream) -> io::Result<(Accepted, Vec<u8>)> {
 
 async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    visitor: &Visitor,
+    visitor: &Arc<Visitor>,
     tunnels: &Tunnels,
 ) -> io::Result<()> {
-    let service = service_fn(|request| visitor.respond(request).map(io::Result::Ok).boxed());
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(HEADERS_TIMEOUT)
-        .max_buf_size(BUFFER_MAX)
-        .half_close(true)
-        .title_case_headers(true)
-        .serve_connection(TokioIo::new(stream), service);
-    let idle_timeout = tunnels.clients().idle_timeout().unwrap_or(STALL_TIMEOUT);
-    let mut connection = pin!(connection.with_upgrades());
-    let mut checks = interval_at(Instant::now() + CHECK_INTERVAL, CHECK_INTERVAL);
-    loop {
-        tokio::select! {
-            ended = &mut connection => break ended.map_err(io::Error::other)?,
-            _ = checks.tick() => visitor.pool.expire(),
-        }
-
-        let silence = visitor.silence();
-        if silence >= idle_timeout {
-            return Err(io::ErrorKind::TimedOut.into());
-        }
-        if silence >= CHECK_INTERVAL && tunnels.clients().is_crowded() {
-            connection.as_mut().graceful_shutdown();
-        }
-    }
+    let quiet = tunnels.clients().idle_timeout();
+    let terms = Terms {
+        quiet,
+        stall: quiet.unwrap_or(TERMS.stall),
+        ..TERMS
+    };
+    opus_http::serve(stream, terms, Arc::clone(visitor)).await?;
 
     let Some([near, far]) = lock(&visitor.websocket).take() else {
         return Ok(());
     };
     let (near, far) = tokio::try_join!(near, far).map_err(io::Error::other)?;
     let [near, far] = [near, far].map(TokioIo::new);
-    let app = *lock(&visitor.service);
-    tunnels.carry_streams(near, far, app).await
+    let (gate, app) = lock(&visitor.latest)
+        .clone()
+        .ok_or(io::ErrorKind::NotFound)?;
+    super::until_removed(
+        tunnels,
+        &gate,
+        tunnels.carry_streams(near, far, Some(app)).boxed(),
+    )
+    .await
 }

@@ -280,6 +280,13 @@ pub(super) fn read(bytes: &[u8]) -> Option<Message> {
 
 /// Builds the response if it needs no lookup in the node.
 fn cached_response(names: &Names, request: &Message, from: IpAddr) -> Option<Message> {
+    if let Some(groups) = &names.delegated {
+        return Some(super::delegated::respond(
+            |name| groups.zone(name, request.metadata.id),
+            request,
+        ));
+    }
+
     let target = answer::read(request, &names.zone);
     let lookup = match target.app() {
         Some(app) => Some(names.cached(app)?),

@@ -15,7 +15,7 @@ use opus_ipc::{
     message::Role,
     serve::{About, Peer, Server},
 };
-use opus_runtime::{components::Backoff, service::NodeService};
+use opus_runtime::{components::Backoff, hosting::Held, service::NodeService};
 use tokio::{
     process::{Child, Command},
     sync::watch,
@@ -29,11 +29,11 @@ use super::{
     directory::{self, ComponentDir, ENTRIES_MAX},
     group::Group,
     launch::Launch,
-    ports, prepare, process, replica, socket, standby,
+    ports, prepare, process, replica, site, socket, standby,
     tenant::Tenant,
     usage::{self, Excess},
 };
-use crate::sys::{self, OWN_PROGRAM};
+use crate::sys;
 
 /// Interval between two checks of a component's limits and health.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -107,7 +107,12 @@ impl Lifecycle {
             let started = runner.now();
             let outcome = match &mut workspace {
                 Some(workspace) if workspace.must_move(&grant) => self.open_port(&grant, workspace),
-                Some(workspace) => self.run(&grant, &mut grants, workspace).await,
+                Some(workspace) => match self.site_of(&grant).zip(workspace.port.as_ref()) {
+                    Some((held, port)) => site::serve(&self.tenant, held, &mut grants, port)
+                        .await
+                        .map_err(Failed::from),
+                    None => self.run(&grant, &mut grants, workspace).boxed().await,
+                },
                 None => self.create_workspace().map(|made| workspace = Some(made)),
             };
             standby::free_place(&self.tenant);
@@ -145,6 +150,20 @@ impl Lifecycle {
             state.send_modify(|it| it.is_paused = false);
         }
         runner.components().leave(app.overlay);
+    }
+
+    /// The site to serve: that of `grant`, or the last one until its component is prepared.
+    fn site_of(&self, grant: &Grant) -> Option<Held> {
+        let held = grant.held()?.clone();
+        match (held.kind, self.tenant.state.borrow().release) {
+            (ContentKind::Site, _) => Some(held),
+            (ContentKind::Wasm, Some((kind @ ContentKind::Site, manifest))) => Some(Held {
+                kind,
+                manifest,
+                ..held
+            }),
+            (ContentKind::Wasm, _) => None,
+        }
     }
 
     /// Creates the component's directory and control group.
@@ -309,12 +328,13 @@ impl Lifecycle {
             }
             ProgramSource::Hosted(held, host) => {
                 let release = self.tenant.state.borrow().release;
-                let (kind, manifest) = release.ok_or(io::ErrorKind::NotFound)?;
-                let (program, action) = match kind {
-                    ContentKind::Site => (OWN_PROGRAM.into(), "serve-site"),
-                    ContentKind::Wasm => (host.map_err(io::Error::other)?, "--http"),
-                };
-                launch = Launch::hosted(program, action, &held.dir, manifest);
+                let (_, manifest) = release.ok_or(io::ErrorKind::NotFound)?;
+                launch = Launch::hosted(
+                    host.map_err(io::Error::other)?,
+                    "--http",
+                    &held.dir,
+                    manifest,
+                );
             }
         }
         launch.slots = grant.slots.max(1);

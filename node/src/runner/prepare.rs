@@ -56,7 +56,7 @@ async fn attempt(tenant: &Tenant, source: &ProgramSource) -> Option<()> {
     let runner = &tenant.runner;
     let started = runner.now();
     let result = match (held.kind, host.clone()) {
-        (ContentKind::Site, _) => runner.sandbox_gaps().await.map(drop),
+        (ContentKind::Site, _) => Ok(()),
         (ContentKind::Wasm, Ok(host)) => {
             repair(tenant, held).await;
             compile(runner, held.clone(), host).await

@@ -18,9 +18,10 @@ use tokio_rustls::rustls::{
     sign::CertifiedKey,
 };
 
+pub(crate) use self::authority::challenge_config;
 use self::{authority::Authority, backoff::OrderFailure};
 use crate::{
-    Certificate, CertificateState,
+    Certificate, CertificateState, Validation,
     cache::{self, KeyFile},
     provider, server_config, validity_s,
 };
@@ -51,6 +52,7 @@ struct Renewal {
     authority: Authority,
     file: KeyFile,
     state: watch::Sender<CertificateState>,
+    validation: watch::Sender<Validation>,
     issued: Option<IssuedCertificate>,
 }
 
@@ -76,6 +78,11 @@ impl Certificate {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, cause));
         }
 
+        if host.starts_with('*') {
+            let cause = format!("{host} is a wildcard, which needs --cert and --cert-key");
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, cause));
+        }
+
         let dir = options.cache.take().unwrap_or(cache);
         cache::prepare(&dir).map_err(|error| {
             io::Error::other(format!("cannot create {}: {error}", dir.display()))
@@ -83,7 +90,9 @@ impl Certificate {
         let authority = Authority::new(options, &dir)?;
 
         let (sender, state) = watch::channel(CertificateState::default());
+        let validation = watch::Sender::<Validation>::default();
         let mut renewal = Renewal {
+            validation: validation.clone(),
             host: host.to_owned(),
             file: KeyFile::of_host(&dir, host, authority.directory()),
             authority,
@@ -103,6 +112,7 @@ impl Certificate {
         Ok(Self {
             host: host.into(),
             state,
+            validation,
         })
     }
 }
@@ -155,12 +165,12 @@ impl Renewal {
 
     async fn renew(&mut self) -> Result<(), OrderFailure> {
         let replaced = self.issued.as_ref().and_then(|issued| issued.id.clone());
-        let present = |config| {
-            self.state
-                .send_modify(|state| state.challenge = Some(Arc::new(config)));
-        };
-        let ordered = self.authority.order(&self.host, replaced, present).await;
-        self.state.send_modify(|state| state.challenge = None);
+        let ordered = self
+            .authority
+            .order(&self.host, replaced, &self.validation)
+            .await;
+        self.validation
+            .send_modify(|validation| validation.own = None);
 
         let pem = ordered?;
         let mut issued = IssuedCertificate::parse(pem.as_bytes())

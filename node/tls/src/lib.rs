@@ -44,13 +44,32 @@ const PEM_BYTES_MAX: usize = 1 << 20;
 pub struct Certificate {
     host: Arc<str>,
     state: watch::Receiver<CertificateState>,
+    validation: watch::Sender<Validation>,
+}
+
+/// The proof that an ACME authority expects in a handshake (RFC 8737).
+pub type Challenge = [u8; 32];
+
+/// What the servers of one host have agreed on. The authority may connect to any of them, and each
+/// can present only one challenge at a time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SharedChallenge {
+    /// The challenge to present.
+    pub presented: Option<Challenge>,
+    /// Whether all servers present it.
+    pub is_everywhere: bool,
+}
+
+#[derive(Debug, Default)]
+struct Validation {
+    own: Option<Challenge>,
+    /// `None` if this is the host's only server.
+    shared: Option<SharedChallenge>,
 }
 
 #[derive(Debug, Default)]
 struct CertificateState {
     visitors: Option<Arc<ServerConfig>>,
-    /// For the ACME authority's validation.
-    challenge: Option<Arc<ServerConfig>>,
     /// Unix time.
     expires_s: u64,
     failure: Option<String>,
@@ -75,7 +94,23 @@ impl Certificate {
             }
         });
         let host = host.into();
-        Ok(Self { host, state })
+        Ok(Self {
+            host,
+            state,
+            validation: watch::Sender::default(),
+        })
+    }
+
+    /// The challenge for which an order waits.
+    pub fn own_challenge(&self) -> Option<Challenge> {
+        self.validation.borrow().own
+    }
+
+    /// From now on, an order waits until its challenge is everywhere. `None` ends that.
+    pub fn share_challenge(&self, shared: Option<SharedChallenge>) {
+        self.validation.send_if_modified(|validation| {
+            std::mem::replace(&mut validation.shared, shared) != shared
+        });
     }
 
     /// Why there is no valid certificate now.
@@ -108,8 +143,12 @@ impl Certificate {
             .alpn()
             .is_some_and(|protocols| protocols.eq([ACME_PROTOCOL]));
         if is_validation {
-            let config = self.state.borrow().challenge.clone().ok_or(missing)?;
-            start.into_stream(config).await?.shutdown().await?;
+            let Validation { own, shared } = *self.validation.borrow();
+            let challenge = shared
+                .map_or(own, |shared| shared.presented)
+                .ok_or(missing)?;
+            let config = acme::challenge_config(&self.host, &challenge).ok_or(missing)?;
+            start.into_stream(config.into()).await?.shutdown().await?;
             return Ok(None);
         }
         let config = self.state.borrow().visitors.clone().ok_or(missing)?;
@@ -134,8 +173,11 @@ fn read_files(
     // Some clients still accept a common name alone.
     let mut names = leaf.subject().iter_common_name();
     if !names.any(|it| it.as_slice() == host.as_bytes()) {
-        verify_server_name(&(&chain[0]).try_into()?, &host.try_into()?)
-            .map_err(|_| format!("it does not cover {host}"))?;
+        verify_server_name(
+            &(&chain[0]).try_into()?,
+            &host.replace('*', "any-name").try_into()?,
+        )
+        .map_err(|_| format!("it does not cover {host}"))?;
     }
     drop(names);
     let bad_key = |error: &dyn Error| format!("its key {}: {error}", key.display());
@@ -154,11 +196,13 @@ fn read_files(
 }
 
 fn server_config(key: CertifiedKey) -> ServerConfig {
-    ServerConfig::builder_with_provider(provider())
+    let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("the provider supports the default versions")
         .with_no_client_auth()
-        .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)))
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
+    config.alpn_protocols = ["h2", "http/1.1", "http/1.0"].map(Into::into).into();
+    config
 }
 
 fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
@@ -192,7 +236,11 @@ mod tests {
     fn expired_certificate_is_a_failure() {
         let (sender, state) = watch::channel(CertificateState::default());
         let host = "a.test".into();
-        let certificate = Certificate { host, state };
+        let certificate = Certificate {
+            host,
+            state,
+            validation: watch::Sender::default(),
+        };
         sender.send_modify(|it| it.expires_s = u64::MAX);
         assert_eq!(certificate.problem().or(certificate.failure()), None);
         sender.send_modify(|it| it.expires_s = 1);

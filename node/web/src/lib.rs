@@ -1,31 +1,34 @@
-//! HTTP for hosted applications: static sites, and the server loop of a replica.
+//! HTTP for hosted applications: static sites, and the server of a replica.
 //!
-//! [`respond`] answers a request from a manifest and a [`PieceReader`] that verifies. A replica
-//! reads the pieces from disk, and a gateway requests them from replicas, so both answer alike.
-//! [`WebReplica`] runs a site or another [`Handler`], reports to its node, and follows updates.
+//! [`respond`] answers a request from a [`SiteRelease`] and a [`PieceReader`] that verifies.
+//! Holders and gateways both call it, so they answer alike. [`ReplicaServer`] runs a [`Handler`] at
+//! a replica's port, and [`WebReplica`] does so in a component's process.
 //!
-//! Limitations: HTTP/1 only, one range for each request, and gzip as the only compression.
+//! Limitations: one range for each request. Compressed forms are kept only in memory.
 
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
 mod cache;
 mod disk;
+mod process;
 mod reply;
 mod server;
 mod site;
-mod site_replica;
 mod streamed;
-mod sys;
 mod transfer;
 mod upload;
 
 pub use self::{
     cache::{Cache, PieceReader},
+    disk::DiskPieces,
+    process::{WebReplica, log},
     reply::{Body, full, plain},
-    server::{Handler, NODE_HEADER, WebReplica, log},
-    site::respond,
-    site_replica::{MANIFEST_HEADER, PIECE_PATH, VISITS_HEADER, serve_site},
+    server::{Handler, NODE_HEADER, ReplicaServer},
+    site::{
+        MANIFEST_HEADER, PIECE_PATH, SiteRelease, VISITS_HEADER, is_streamed, respond,
+        respond_with_piece,
+    },
     streamed::streamed,
     upload::DrainedBody,
 };

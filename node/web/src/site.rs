@@ -1,178 +1,243 @@
-//! Answers a request for a static site.
+//! Answers a request for a static site: applies its rules, and finds the file.
 
-use std::{io, ops::Range, sync::Arc};
+use std::{io, sync::Arc};
 
-use data_encoding::HEXLOWER;
 use hyper::{
-    Method, Response, StatusCode,
+    HeaderMap, Method, Response, StatusCode,
+    body::Body as _,
     header::{self, HeaderName, HeaderValue},
-    http::{request::Parts, response::Builder},
+    http::request::Parts,
 };
-use opus_fetch::manifest::{ListedFile, Manifest, PIECE_BYTES};
+use opus_content::rules::{HeaderChange, Redirection, Visited};
+use opus_fetch::Digest;
 
-use self::select::{Resolved, accepts_gzip, byte_range, is_compressible, lists_tag, resolve};
+pub use self::release::SiteRelease;
+use self::{
+    file::FileReply,
+    names::{NameHash, hash_in, is_asset},
+    select::{folder_location, normal_path},
+};
 use crate::{
     cache::{Cache, Coding, PieceReader},
-    reply::{Body, full, plain},
-    transfer::{FRAME_BYTES, GZIP_FRAMING_BYTES, Transfer},
+    reply::{Body, plain},
+    server::NODE_HEADER,
+    transfer::Transfer,
 };
 
+mod file;
+mod names;
+mod release;
 mod select;
 #[cfg(test)]
 mod tests;
 
-/// Smaller files gain too little from compression.
-const GZIP_BYTES_MIN: u64 = 256;
+/// The digest of the manifest that a site's replica serves.
+pub const MANIFEST_HEADER: HeaderName = HeaderName::from_static("opus-manifest");
+/// The number of requests that a gateway's request stands for.
+pub const VISITS_HEADER: HeaderName = HeaderName::from_static("opus-visits");
+/// Followed by a digest, the path of a piece at a replica.
+pub const PIECE_PATH: &str = "/.opus/piece/";
 
-/// Answers `request` from the files of `manifest`.
+/// Maximum length of a request's path, bytes.
+const PATH_BYTES_MAX: usize = 8 << 10;
+
+/// What a path leads to.
+enum Outcome {
+    /// The file with this number.
+    File(StatusCode, usize),
+    Redirect(StatusCode, String),
+    Failure(StatusCode),
+}
+
+/// Answers `request` from `release`.
 ///
 /// Errors: `source` failed to provide the first piece. It provides the others as the body is read.
 pub async fn respond(
     request: &Parts,
-    manifest: &Arc<Manifest>,
+    is_tls: bool,
+    release: &Arc<SiteRelease>,
     cache: &Cache,
     source: &impl PieceReader,
 ) -> io::Result<Response<Body>> {
-    let (mut head, selection) = plan(request, manifest);
-    let Some(Selection {
-        file,
-        range,
-        coding,
-    }) = selection
-    else {
-        let mut response = head.body(Body::default()).map_err(io::Error::other)?;
-        let status = response.status();
-        if status.is_client_error() {
-            let (text_head, text) = plain(status, &status.to_string()).into_parts();
-            response.headers_mut().extend(text_head.headers);
-            *response.body_mut() = text;
+    if request.uri.path().len() > PATH_BYTES_MAX {
+        return Ok(failure(StatusCode::URI_TOO_LONG));
+    }
+    let Some(path) = normal_path(request.uri.path()) else {
+        return Ok(failure(StatusCode::BAD_REQUEST));
+    };
+    let host = request
+        .headers
+        .get(header::HOST)
+        .and_then(|host| host.to_str().ok()?.split(':').next());
+    let host = host.unwrap_or_default().to_ascii_lowercase();
+    let url = Visited {
+        is_tls,
+        host: &host,
+        path: &path,
+    };
+    let Some(changes) = release.headers.apply(url) else {
+        return Ok(plain(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "the rules add too many headers",
+        ));
+    };
+
+    let found = release.find(&path);
+    let mut kept = None;
+    if found.is_none() && hash_in(&path) != NameHash::Absent {
+        let others = Box::pin(source.other_releases()).await;
+        kept = others
+            .into_iter()
+            .find_map(|other| Some((other.number_of(&path)?, other)));
+    }
+    let (holder, outcome) = match &kept {
+        _ if !matches!(request.method, Method::GET | Method::HEAD) => {
+            (release, Outcome::Failure(StatusCode::METHOD_NOT_ALLOWED))
         }
-        return Ok(response);
+        Some((number, other)) => (other, Outcome::File(StatusCode::OK, *number)),
+        None => (release, decide(request, url, release, found)),
     };
-    let start = usize::try_from(range.start).map_err(io::Error::other)?;
-    let length = range.end - range.start;
-    if coding == Coding::Identity {
-        head = head.header(header::CONTENT_LENGTH, length);
-    }
-    let first = file.pieces.get(start / PIECE_BYTES);
-    let Some(&first) = first.filter(|_| request.method != Method::HEAD) else {
-        return head.body(Body::default()).map_err(io::Error::other);
+
+    let mut response = match outcome {
+        Outcome::File(status, number) => {
+            let may_encode = changes
+                .iter()
+                .all(|change| change.name != "content-encoding");
+            let reply = FileReply {
+                request,
+                path: &path,
+                release: holder,
+                cache,
+                source,
+                status,
+                may_encode,
+            };
+            reply.send(number).await?
+        }
+        Outcome::Redirect(status, location) => Response::builder()
+            .status(status)
+            .header(header::LOCATION, location)
+            .body(Body::default())
+            .map_err(io::Error::other)?,
+        Outcome::Failure(status) => failure(status),
     };
-    let first = cache.piece(source, first, coding).await?;
-    if coding == Coding::Identity && length == file.bytes && first.bytes.len() <= FRAME_BYTES {
-        return head
-            .body(full(first.bytes.clone()))
-            .map_err(io::Error::other);
+
+    apply_changes(&mut response, changes)?;
+    if let header::Entry::Vacant(entry) = response.headers_mut().entry(NODE_HEADER)
+        && let Some(node) = source.supplier(release.digest)
+    {
+        entry.insert(node);
     }
-    // The list of a large file's pieces is too long to copy for each client.
-    let manifest = Arc::clone(manifest);
-    let path = file.path.clone();
-    let end = usize::try_from(range.end).map_err(io::Error::other)?;
-    let pieces = (start / PIECE_BYTES..end.div_ceil(PIECE_BYTES))
-        .map_while(move |number| manifest.file(&path)?.pieces.get(number).copied());
-    let mut transfer = Transfer::new(cache, source, pieces, coding);
-    if coding == Coding::Identity {
-        transfer.offset = start % PIECE_BYTES;
-        transfer.remaining = length;
-    } else if file.pieces.len() == 1 {
-        head = head.header(
-            header::CONTENT_LENGTH,
-            first.bytes.len() + GZIP_FRAMING_BYTES,
+    Ok(response)
+}
+
+/// Answers a gateway's request for one piece. Errors: `source` does not have it.
+pub async fn respond_with_piece(
+    digest: Digest,
+    cache: &Cache,
+    source: &impl PieceReader,
+) -> io::Result<Response<Body>> {
+    cache.piece(source, digest, Coding::Identity).await?;
+    Ok(Response::new(
+        Transfer::new(cache, source, [digest].into_iter(), Coding::Identity).into_body(),
+    ))
+}
+
+/// Whether a response of [`respond`] needs buffers of its own.
+pub fn is_streamed(response: &Response<Body>) -> bool {
+    response.body().size_hint().exact().is_none()
+}
+
+/// `found`: the file at the requested path.
+fn decide(
+    request: &Parts,
+    url: Visited<'_>,
+    release: &SiteRelease,
+    found: Option<usize>,
+) -> Outcome {
+    let query = request.uri.query();
+    let is_folder = found.is_none() && release.index_of(url.path).is_some();
+    let missing = |status| {
+        release
+            .page_for_missing(url.path)
+            .map_or(Outcome::Failure(status), |page| Outcome::File(status, page))
+    };
+
+    if let Some(Redirection { status, target }) =
+        release
+            .redirects
+            .apply(url, query, found.is_some() || is_folder)
+    {
+        let status = StatusCode::from_u16(status).expect("the parser knows only valid ones");
+        if status.is_redirection() {
+            return Outcome::Redirect(status, target);
+        }
+
+        let target = target.split(['?', '#']).next().and_then(normal_path);
+        return match target.and_then(|path| release.find(&path).or_else(|| release.index_of(&path)))
+        {
+            Some(number) => Outcome::File(status, number),
+            None => missing(status.max(StatusCode::NOT_FOUND)),
+        };
+    }
+
+    if is_folder {
+        return Outcome::Redirect(
+            StatusCode::MOVED_PERMANENTLY,
+            folder_location(url.path, query),
         );
     }
-    head.body(transfer.into_body()).map_err(io::Error::other)
-}
-
-/// The content of a response.
-struct Selection<'a> {
-    file: &'a ListedFile,
-    range: Range<u64>,
-    coding: Coding,
-}
-
-fn plan<'a>(request: &Parts, manifest: &'a Manifest) -> (Builder, Option<Selection<'a>>) {
-    let head = Response::builder();
-    if !matches!(request.method, Method::GET | Method::HEAD) {
-        let head = head.status(StatusCode::METHOD_NOT_ALLOWED);
-        return (head.header(header::ALLOW, "GET, HEAD"), None);
-    }
-    match resolve(manifest, request.uri.path()) {
-        Resolved::File(file) => plan_file(request, file),
-        Resolved::Invalid => (head.status(StatusCode::BAD_REQUEST), None),
-        Resolved::Redirect(mut location) => {
-            if let Some(query) = request.uri.query() {
-                location.extend(["?", query]);
-            }
-            let head = head.status(StatusCode::MOVED_PERMANENTLY);
-            (head.header(header::LOCATION, location), None)
-        }
-        Resolved::Missing => {
-            let page = manifest.file("404.html").map(|file| Selection {
-                file,
-                range: 0..file.bytes,
-                coding: Coding::Identity,
-            });
-            let head = head.header(header::CONTENT_TYPE, "text/html; charset=utf-8");
-            (head.status(StatusCode::NOT_FOUND), page)
-        }
-    }
-}
-
-fn plan_file<'a>(request: &Parts, file: &'a ListedFile) -> (Builder, Option<Selection<'a>>) {
-    let field = |name: HeaderName| request.headers.get(name)?.to_str().ok();
-    let media_type = mime_guess::from_path(&file.path).first_raw();
-    let media_type = media_type.unwrap_or("application/octet-stream");
-    let tag = ["\"", &HEXLOWER.encode(&file.digest().0[..12]), "\""].concat();
-    let range = field(header::RANGE)
-        .filter(|_| file.bytes > 0 && field(header::IF_RANGE).is_none_or(|it| it == tag))
-        .and_then(|it| byte_range(it, file.bytes));
-    let mut head = Response::builder();
-    let mut coding = Coding::Identity;
-    if file.bytes >= GZIP_BYTES_MIN && is_compressible(media_type) {
-        head = head.header(header::VARY, HeaderValue::from_static("Accept-Encoding"));
-        if range.is_none() && field(header::ACCEPT_ENCODING).is_some_and(accepts_gzip) {
-            coding = Coding::Gzip;
-        }
-    }
-    head = match coding {
-        Coding::Identity => head.header(header::ETAG, &tag),
-        // A weak tag keeps clients from resuming compressed bytes with a range of plain ones.
-        Coding::Gzip => head.header(header::ETAG, format!("W/{tag}")),
-    };
-    if field(header::IF_MATCH).is_some_and(|it| !lists_tag(it, &tag)) {
-        return (head.status(StatusCode::PRECONDITION_FAILED), None);
-    }
-    if field(header::IF_NONE_MATCH).is_some_and(|it| lists_tag(it, &tag)) {
-        return (head.status(StatusCode::NOT_MODIFIED), None);
-    }
-    if let Some(range) = &range {
-        if range.is_empty() {
-            let head = head.header(header::CONTENT_RANGE, format!("bytes */{}", file.bytes));
-            return (head.status(StatusCode::RANGE_NOT_SATISFIABLE), None);
-        }
-        let value = format!("bytes {}-{}/{}", range.start, range.end - 1, file.bytes);
-        head = head.header(header::CONTENT_RANGE, value);
-        head = head.status(StatusCode::PARTIAL_CONTENT);
-    }
-    head = match coding {
-        Coding::Identity => head.header(header::ACCEPT_RANGES, HeaderValue::from_static("bytes")),
-        Coding::Gzip => head.header(header::CONTENT_ENCODING, "gzip"),
-    };
-    head = if media_type.starts_with("text/") {
-        head.header(
-            header::CONTENT_TYPE,
-            [media_type, "; charset=utf-8"].concat(),
-        )
+    let is_route =
+        found.is_none() && release.manifest.index.is_spa && !is_asset(url.path, &request.headers);
+    match if is_route {
+        release.number_of("index.html")
     } else {
-        head.header(header::CONTENT_TYPE, media_type)
-    };
-    let range = range.unwrap_or(0..file.bytes);
-    (
-        head,
-        Some(Selection {
-            file,
-            range,
-            coding,
-        }),
-    )
+        found
+    } {
+        Some(number) => Outcome::File(StatusCode::OK, number),
+        None => missing(StatusCode::NOT_FOUND),
+    }
+}
+
+fn failure(status: StatusCode) -> Response<Body> {
+    let mut response = plain(status, &status.to_string());
+    if status == StatusCode::METHOD_NOT_ALLOWED {
+        response
+            .headers_mut()
+            .insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
+    }
+    response
+}
+
+/// The rules replace the server's headers, and add to each other's.
+fn apply_changes(response: &mut Response<Body>, changes: Vec<HeaderChange>) -> io::Result<()> {
+    // A browser must not keep the 404 for an asset for a year, nor read it as that asset.
+    let is_error = response.status().is_client_error();
+    let describes_file =
+        |name: &str| matches!(name, "cache-control" | "content-type" | "content-encoding");
+
+    let mut ruled: HeaderMap = HeaderMap::new();
+    for HeaderChange { name, mut value } in changes {
+        if is_error && describes_file(&name) {
+            continue;
+        }
+        let name = HeaderName::try_from(name).map_err(io::Error::other)?;
+        if name != header::VARY {
+            response.headers_mut().remove(&name);
+        }
+
+        let is_joined = name != header::SET_COOKIE || value.is_none();
+        if is_joined && let Some(earlier) = ruled.remove(&name) {
+            value = value
+                .map(|value| format!("{}, {value}", String::from_utf8_lossy(earlier.as_bytes())));
+        }
+        if let Some(value) = value {
+            ruled.append(name, value.try_into().map_err(io::Error::other)?);
+        }
+    }
+
+    for (name, value) in &ruled {
+        response.headers_mut().append(name, value.clone());
+    }
+    Ok(())
 }

@@ -1,16 +1,21 @@
 //! Streams a sequence of pieces as a body.
 //!
-//! A transfer copies each frame out of the cache, so a slow client occupies two frames at most.
+//! A transfer copies each frame from the cache or the disk, so a slow client occupies two at most.
 //! Pieces from the network are costly to read again, and are pinned as far as the cache allows.
 
-use std::{collections::VecDeque, io, sync::Arc};
+use std::{
+    collections::VecDeque,
+    fs::File,
+    io::{self, Read as _, Seek as _, SeekFrom},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use flate2::Crc;
 use futures::stream::try_unfold;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
-use opus_fetch::Digest;
+use opus_fetch::{Digest, manifest::PIECE_BYTES};
 use tokio::{sync::OwnedSemaphorePermit, task::JoinHandle};
 
 use crate::{
@@ -36,6 +41,8 @@ pub(crate) struct Transfer<S, I> {
     source: S,
     current: Option<Digest>,
     pinned: Option<PinnedPiece>,
+    /// The file of the current piece, at `offset`, and its size.
+    file: Option<(File, usize)>,
     /// The pieces after the current one, and the tasks that read them.
     ahead: VecDeque<(Digest, JoinHandle<io::Result<PinnedPiece>>)>,
     later: I,
@@ -56,12 +63,13 @@ impl<S: PieceReader, I: Iterator<Item = Digest> + Send + 'static> Transfer<S, I>
             source: source.clone(),
             current: pieces.next(),
             pinned: None,
+            file: None,
             ahead: VecDeque::new(),
             later: pieces,
             coding,
             crc: Crc::new(),
             prefix: match coding {
-                Coding::Identity => Vec::new(),
+                Coding::Identity | Coding::Brotli => Vec::new(),
                 Coding::Gzip => GZIP_HEADER.to_vec(),
             },
             offset: 0,
@@ -78,21 +86,15 @@ impl<S: PieceReader, I: Iterator<Item = Digest> + Send + 'static> Transfer<S, I>
             return Ok(None);
         };
         self.read_ahead();
-        let piece = self.piece(digest).await?;
-        let rest = piece.bytes.get(self.offset..).unwrap_or_default();
-        let remaining = usize::try_from(self.remaining).unwrap_or(usize::MAX);
-        let length = rest.len().min(remaining).min(FRAME_BYTES);
         let mut frame = std::mem::take(&mut self.prefix);
-        frame.extend_from_slice(&rest[..length]);
-        self.offset += length;
-        self.remaining -= length as u64;
-        if length == rest.len() {
+        let piece_bytes = self.read(digest, &mut frame).await?;
+        if self.offset >= piece_bytes {
+            self.file = None;
             (self.current, self.pinned) = match self.ahead.pop_front() {
                 Some((next, task)) => (Some(next), Some(task.await??)),
                 None => (self.later.next(), None),
             };
             self.offset = 0;
-            self.crc.combine(&piece.crc);
         }
         if self.coding == Coding::Gzip && self.current.is_none() {
             frame.extend(DEFLATE_END);
@@ -102,21 +104,57 @@ impl<S: PieceReader, I: Iterator<Item = Digest> + Send + 'static> Transfer<S, I>
         Ok(Some((Frame::data(frame.into()), self)))
     }
 
+    /// Appends the next part of the current piece to `frame`. Returns the size of that piece.
+    async fn read(&mut self, digest: Digest, frame: &mut Vec<u8>) -> io::Result<usize> {
+        if self.coding == Coding::Identity
+            && self.file.is_none()
+            && self.pinned.is_none()
+            && let Some((mut file, size)) = self.source.open(digest)
+        {
+            file.seek(SeekFrom::Start(self.offset as u64))?;
+            self.file = Some((file, size));
+        }
+
+        let wanted =
+            usize::try_from(self.remaining).map_or(FRAME_BYTES, |bytes| bytes.min(FRAME_BYTES));
+        let before = frame.len();
+        let piece_bytes = if let Some((file, size)) = &mut self.file {
+            *frame = vec![0; wanted.min(size.saturating_sub(self.offset))];
+            file.read_exact(frame)?;
+            *size
+        } else {
+            let piece = self.piece(digest).await?;
+            let rest = piece.bytes.get(self.offset..).unwrap_or_default();
+            frame.extend_from_slice(&rest[..wanted.min(rest.len())]);
+            if wanted >= rest.len() {
+                self.crc.combine(&piece.crc);
+            }
+            piece.bytes.len()
+        };
+
+        self.offset += frame.len() - before;
+        self.remaining -= (frame.len() - before) as u64;
+        Ok(piece_bytes)
+    }
+
     async fn piece(&mut self, digest: Digest) -> io::Result<Arc<CodedPiece>> {
         if let Some((piece, _)) = &self.pinned {
             return Ok(Arc::clone(piece));
         }
         let piece = self.cache.piece(&self.source, digest, self.coding).await?;
-        if S::READ_AHEAD > 0 {
-            self.pinned = self.cache.pin(0).map(|pin| (Arc::clone(&piece), pin));
+        if self.source.read_ahead() > 0 {
+            self.pinned = self
+                .cache
+                .pin(PIECE_BYTES, 0)
+                .map(|pin| (Arc::clone(&piece), pin));
         }
         Ok(piece)
     }
 
     fn read_ahead(&mut self) {
         // Most pins are for the pieces that are being sent.
-        while self.ahead.len() < S::READ_AHEAD
-            && let Some(pin) = self.cache.pin(PINS_MAX * 3 / 4)
+        while self.ahead.len() < self.source.read_ahead()
+            && let Some(pin) = self.cache.pin(PIECE_BYTES, PINS_MAX * 3 / 4)
             && let Some(digest) = self.later.next()
         {
             let cache = self.cache.clone();
@@ -137,9 +175,12 @@ mod tests {
     use super::*;
 
     impl PieceReader for Arc<AtomicUsize> {
-        const READ_AHEAD: usize = 3;
+        fn read_ahead(&self) -> usize {
+            3
+        }
 
         async fn piece(&self, _: Digest) -> io::Result<Bytes> {
+            tokio::task::yield_now().await;
             self.fetch_add(1, Relaxed);
             Ok(vec![0; 2 * FRAME_BYTES].into())
         }
@@ -167,5 +208,17 @@ mod tests {
         let crowd = (0..20).map(|_| cache.piece(&reads, Digest([0; 32]), Coding::Identity));
         futures::future::try_join_all(crowd).await.unwrap();
         assert_eq!(reads.load(Relaxed), 1);
+    }
+
+    #[tokio::test]
+    async fn sites_do_not_share_their_pieces() {
+        let reads = Arc::<AtomicUsize>::default();
+        for cache in [Cache::for_site(), Cache::for_site()] {
+            cache
+                .piece(&reads, Digest([0; 32]), Coding::Identity)
+                .await
+                .unwrap();
+        }
+        assert_eq!(reads.load(Relaxed), 2);
     }
 }

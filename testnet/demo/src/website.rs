@@ -85,7 +85,7 @@ impl Website {
     pub(super) async fn deploy(lab: &Lab, folder: &Path) -> anyhow::Result<App> {
         fs::create_dir(folder)?;
         fs::write(folder.join("index.html"), PAGE)?;
-        let package = Package::read(folder, false, Vec::new())?;
+        let package = Package::read(folder, opus_content::PackageOptions::default())?;
         let mut spec = Spec::from_toml(SPEC)?;
         set_release(
             &mut spec,
@@ -192,22 +192,23 @@ impl WebNode {
             resume: None,
         };
         let attachment = self.client.attach(attach).await?;
-        let replica = opus_web::WebReplica {
-            listener,
-            dir: held.dir,
-            manifest: held.manifest,
-            app: held.app,
-            node: PeerName(self.handle.me()).to_string(),
-            client: Some(self.client.clone()),
-        };
+        let mut host =
+            opus_runtime::hosting::SiteHost::new(self.handle.clone(), self.overlay, held.clone())?;
+        let listening = host.listen(listener);
         let released = async {
             while watch.borrow().contains_key(&self.overlay) {
+                host.update(&held);
                 sleep(SECOND / 5).await;
             }
         };
-        let served = opus_web::serve_site(replica, released).await;
+        tokio::select! {
+            never = listening => match never {},
+            () = released => {}
+        }
+
+        host.stop().await;
         attachment.detach().await?;
-        Ok(served?)
+        Ok(())
     }
 
     async fn visit(self, rate: Arc<AtomicU32>, counts: Arc<Counts>) {

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use opus_http::metrics::{Exposition, Format};
+
 use crate::peers::{RelayState, RelayStatus};
 
 /// Content type of the result of [`render`].
-pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub(crate) const CONTENT_TYPE: &str = Format::Classic.content_type();
 
 /// The figures that an event's status lacks. Counters start with the relay.
 #[derive(Clone, Copy, Debug, Default)]
@@ -36,12 +38,11 @@ pub(crate) fn render(events: &[(&str, RelayStatus, Totals)], port: &PortTotals) 
     // The format requires all samples of a metric in one group.
     let mut groups = BTreeMap::new();
     let mut add = |event: Option<&str>, metric: &str, help: &str, value: f64| {
-        let name = format!("opus_live_{metric}");
-        let kind = name.strip_suffix("_total").map_or("gauge", |_| "counter");
-        let head = format!("# HELP {name} {help}.\n# TYPE {name} {kind}\n");
-        let label = event.map_or_else(String::new, |it| format!("{{event=\"{it}\"}}"));
-        let sample = format!("{name}{label} {value}\n");
-        groups.entry(name).or_insert(head).push_str(&sample);
+        let family = (format!("opus_live_{metric}"), format!("{help}."));
+        groups
+            .entry(family)
+            .or_insert_with(Vec::new)
+            .push((event.map(str::to_owned), value));
     };
     for (name, status, totals) in events {
         describe(status, totals, |metric, help, value| {
@@ -57,7 +58,21 @@ pub(crate) fn render(events: &[(&str, RelayStatus, Totals)], port: &PortTotals) 
     shared("load_ratio", "Upload as a fraction of --up", status.load);
     shared("sent_bytes_total", "Upload, with headers", sent);
     shared("refused_total", "Connections over a limit", refused);
-    groups.into_values().collect()
+
+    let mut text = Exposition::default();
+    for ((name, help), samples) in groups {
+        match name.strip_suffix("_total") {
+            Some(name) => text.counter(name, &help),
+            None => text.gauge(&name, &help),
+        };
+        for (event, value) in samples {
+            text.sample(
+                event.as_deref().map(|event| ("event", event)).as_slice(),
+                value,
+            );
+        }
+    }
+    Format::Classic.convert(text.finish())
 }
 
 /// Calls `add` with the name, the help and the value of each metric of one event.

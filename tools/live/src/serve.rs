@@ -29,7 +29,7 @@ use opus_ipc::{
 use tokio::{net::TcpListener, sync::watch, time::timeout};
 
 use self::{
-    admission::Admission,
+    admission::ViewerLimits,
     listener::Options,
     replica::Reporter,
     rooms::{Room, Rooms},
@@ -116,7 +116,10 @@ impl Listening {
         let listener = listener::bind(address).map_err(failure)?;
         let local = listener.local_addr().map_err(failure)?;
         let options = Options {
-            admission: Arc::new(Admission::new(args.connections_per_block, given.is_some())),
+            limits: Arc::new(ViewerLimits::new(
+                args.connections_per_block,
+                given.is_some(),
+            )),
             uplink: Arc::new(UploadLimit::new(args.up)),
             tls,
         };

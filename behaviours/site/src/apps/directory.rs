@@ -408,21 +408,35 @@ impl Directory {
 
     /// Returns up to [`PAGE_MAX`] digest entries after `after`, and whether more follow.
     pub(crate) fn page(&self, after: Option<OverlayId>) -> (Vec<DigestEntry>, bool) {
-        let mut rest = self
+        let mut rest = self.entries_after(after);
+        let entries = rest.by_ref().take(PAGE_MAX).collect();
+        (entries, rest.next().is_some())
+    }
+
+    /// Returns a hash of all pages.
+    pub(crate) fn hash(&self) -> u64 {
+        let entries: Vec<_> = self.entries_after(None).collect();
+        let hash = blake3::hash(&opus_core::codec::encode(&entries));
+        u64::from_le_bytes(hash.as_bytes().as_chunks().0[0])
+    }
+
+    fn entries_after(&self, after: Option<OverlayId>) -> impl Iterator<Item = DigestEntry> {
+        let rest = self
             .apps
             .iter()
-            .filter(|&(&overlay, _)| after.is_none_or(|after| overlay > after));
-        let entries: Vec<DigestEntry> = rest
-            .by_ref()
-            .take(PAGE_MAX)
-            .map(|(&overlay, known)| DigestEntry {
-                overlay,
-                version: known.app.spec.version,
-                tie: Some(known.app.precedence().tiebreak),
-                root: known.root.as_ref().map(RootAnnouncement::rank),
-            })
-            .collect();
-        (entries, rest.next().is_some())
+            .filter(move |&(&overlay, _)| Some(overlay) > after);
+        rest.map(|(&overlay, known)| DigestEntry {
+            overlay,
+            version: known.app.spec.version,
+            tie: Some(known.app.precedence().tiebreak),
+            root: known.root.as_ref().map(RootAnnouncement::rank),
+        })
+    }
+
+    /// Returns whether the application is a deployed static site.
+    pub(crate) fn is_site(&self, overlay: OverlayId) -> bool {
+        let content = self.spec(overlay).and_then(|spec| spec.content.as_ref());
+        content.is_some_and(|content| content.current.kind == opus_apps::ContentKind::Site)
     }
 
     /// Returns the overlays for which a peer's digest has a newer spec or root announcement.

@@ -20,7 +20,7 @@ use crate::{
     config,
     ctx::Ctx,
     timer::{Timer, jitter},
-    wire::{DigestEntry, Message, RootAnnouncement},
+    wire::{DigestEntry, EPOCH_MAX, Message, RootAnnouncement},
 };
 
 /// Peers that a refresh asks. Some may be outdated or dead.
@@ -212,6 +212,37 @@ pub(crate) fn spread_root(
     true
 }
 
+/// Announces this node as the root, above all known rivals. Returns its epoch.
+pub(crate) fn outbid_root(ctx: &mut Ctx, overlay: OverlayId) -> u64 {
+    let known = ctx.directory.root(overlay).map_or(0, |known| known.epoch);
+    let known = known.max(ctx.access.rival_epoch(overlay));
+    let epoch = ctx.next_root_epoch().max(known + 1).min(EPOCH_MAX);
+
+    spread_own_root(ctx, overlay, epoch, false);
+    epoch
+}
+
+pub(crate) fn spread_own_root(ctx: &mut Ctx, overlay: OverlayId, epoch: u64, gone: bool) {
+    let mut announcement = RootAnnouncement {
+        gone,
+        boots: ctx.boots_beside(epoch),
+        ..RootAnnouncement::new(overlay, ctx.me.clone(), epoch)
+    };
+    ctx.access.sign_root(&ctx.directory, &mut announcement);
+    spread_root(ctx, None, &announcement);
+}
+
+/// Repeats this node's announcement with its present address and permit.
+pub(crate) fn spread_own_address(ctx: &mut Ctx, overlay: OverlayId) {
+    let known = ctx.directory.root(overlay);
+    if let Some(mut announcement) = known.filter(|known| known.root.id == ctx.me.id).cloned() {
+        announcement.root = ctx.me.clone();
+        announcement.revision = announcement.revision.saturating_add(1);
+        ctx.access.sign_root(&ctx.directory, &mut announcement);
+        spread_root(ctx, None, &announcement);
+    }
+}
+
 /// Sends the first digest page, unless the directory is empty.
 pub(crate) fn send_digest(ctx: &mut Ctx, peer: NodeId) {
     if !ctx.directory.is_empty() {
@@ -260,7 +291,15 @@ pub(crate) fn on_pull(ctx: &mut Ctx, from: NodeId, items: &[OverlayId], after: O
 
 fn send_page(ctx: &mut Ctx, peer: NodeId, after: Option<OverlayId>) {
     let (entries, more) = ctx.directory.page(after);
-    ctx.send_bulk(peer, Message::Digest { entries, more });
+    let hash = (more && after.is_none()).then(|| ctx.directory.hash());
+    ctx.send_bulk(
+        peer,
+        Message::Digest {
+            entries,
+            more,
+            hash,
+        },
+    );
 }
 
 fn have(ctx: &Ctx, overlay: OverlayId) -> Option<Message> {

@@ -29,6 +29,10 @@ impl Site {
     ) {
         let standby = options.standby;
         match self.admit_attachment(now, att, app, role, options) {
+            Ok(overlay) if self.memberships.get(overlay).is_none() => {
+                self.confirm_attachment(att, overlay, self.ctx.me.id);
+                self.router().set_holding(now, overlay, true);
+            }
             Ok(overlay) => {
                 // A helper becomes a regular member, and keeps forwarding until it is admitted.
                 let (membership, ctx) = self.membership(overlay);
@@ -98,12 +102,15 @@ impl Site {
                 return Err(Refusal::Senders(app.to_string()));
             }
         }
-        let members_max = self.ctx.config.members_max;
-        self.memberships
-            .get_or_insert_with(overlay, || {
-                Membership::new(overlay, app.clone(), members_max)
-            })
-            .ok_or(Refusal::Full("overlays"))?;
+        if !(options.holder && self.ctx.directory.is_site(overlay)) {
+            self.move_into_tree(now, overlay);
+            let members_max = self.ctx.config.members_max;
+            self.memberships
+                .get_or_insert_with(overlay, || {
+                    Membership::new(overlay, app.clone(), members_max)
+                })
+                .ok_or(Refusal::Full("overlays"))?;
+        }
         let attachment = Attachment {
             app,
             overlay,
@@ -168,6 +175,11 @@ impl Site {
             return;
         };
         self.ctx.access.release(att);
+        if self.services.held.contains(overlay) {
+            let is_attached = !self.holders_of(overlay).is_empty();
+            return self.router().set_holding(now, overlay, is_attached);
+        }
+
         let (membership, ctx) = self.membership(overlay);
         let before = membership.programs.declare();
         membership.remove_sink(ctx, now, att);
@@ -230,7 +242,7 @@ impl Site {
     pub(super) fn on_drain(&mut self, now: Time) {
         self.ctx.draining = true;
         self.plans().end_assignments();
-        for overlay in self.memberships.overlays() {
+        for overlay in [self.memberships.overlays(), self.services.held.overlays()].concat() {
             self.abandon(now, overlay, &Ending::Other("this node is draining"));
         }
     }
@@ -241,6 +253,9 @@ impl Site {
         if change.retired {
             self.abandon(now, overlay, &Ending::Retired);
             return;
+        }
+        if !self.ctx.directory.is_site(overlay) {
+            self.move_into_tree(now, overlay);
         }
         if let Some(knob_milli) = change.knob_milli {
             self.if_member(overlay, |membership, ctx| {
@@ -281,6 +296,7 @@ impl Site {
     /// Ends all roles of this node in an overlay.
     fn abandon(&mut self, now: Time, overlay: OverlayId, why: &Ending) {
         self.end_attachments(now, overlay, None, why);
+        self.router().release_site(overlay, true);
         self.withdraw(now, overlay);
         self.if_member(overlay, |it, _| it.programs.keeps_frames = false);
         self.stop_helping(now, overlay);
@@ -340,6 +356,7 @@ impl Site {
         let root = root
             .filter(|root| root.id == call.root.id)
             .ok_or(help::Refusal::OtherRoot)?;
+        self.move_into_tree(now, overlay);
         if let Some(membership) = self.memberships.get(overlay) {
             // The root needs no child slot.
             let fits = from == root.id

@@ -61,6 +61,7 @@ pub(super) fn answer(membership: &mut Membership, ctx: &mut Ctx, now: Time, inqu
             overlay,
             held,
             former,
+            listed: None,
         },
     );
 }
@@ -105,6 +106,7 @@ pub(super) fn on_handover_timer(membership: &mut Membership, ctx: &mut Ctx, now:
                     overlay,
                     held: false,
                     former: None,
+                    listed: None,
                 },
             );
         }

@@ -99,6 +99,7 @@ impl Site {
     /// Removes a suspect that failed its liveness check from all overlays.
     fn on_peer_dead(&mut self, now: Time, peer: NodeId) {
         self.measurements.mark_dead(peer);
+        self.router().suspect_root(now, peer);
         for overlay in self.memberships.select(|it| it.takeover.is_against(peer)) {
             self.ctx
                 .timers

@@ -5,6 +5,7 @@ use opus_core::{OverlayId, Time};
 use super::Site;
 use crate::{
     access::{Effect, RootReview},
+    apps::sync,
     command::{Ending, Event},
     membership::{Membership, census},
     routes::{Offer, Offers, Serving},
@@ -42,7 +43,8 @@ fn review(site: &mut Site, now: Time, overlay: OverlayId) {
     for (att, why) in lapsed {
         site.end_attachment(now, att, Ending::Denied(why));
     }
-    let is_rooted = site.memberships.rooted(overlay).is_some();
+    let is_holding_root = site.services.held.is_rooted_at(overlay, site.ctx.me.id);
+    let is_rooted = is_holding_root || site.memberships.rooted(overlay).is_some();
     match site
         .ctx
         .access
@@ -54,7 +56,8 @@ fn review(site: &mut Site, now: Time, overlay: OverlayId) {
             site.ctx.directory.forget_root(overlay);
             site.follow_root(now, overlay);
         }
-        RootReview::Sign => site.if_member(overlay, |it, ctx| it.announce_address(ctx)),
+        RootReview::Sign => sync::spread_own_address(&mut site.ctx, overlay),
+        RootReview::Announce if is_holding_root => site.router().take_root(now, overlay),
         RootReview::Announce => site.if_member(overlay, Membership::announce_root),
     }
     site.if_member(overlay, |membership, ctx| {

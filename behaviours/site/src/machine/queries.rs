@@ -91,10 +91,8 @@ impl Site {
 
     /// Returns the source id of the frames of the local program `att`.
     pub fn program_id(&self, att: u32) -> Option<NodeId> {
-        let membership = self
-            .memberships
-            .get(self.ctx.attachments.get(att)?.overlay)?;
-        let sender = membership.programs.senders.get(&att);
+        let membership = self.memberships.get(self.ctx.attachments.get(att)?.overlay);
+        let sender = membership.and_then(|membership| membership.programs.senders.get(&att));
         Some(sender.map_or(self.ctx.me.id, |it| it.id))
     }
 
@@ -148,7 +146,11 @@ impl Site {
         match self.memberships.get(overlay) {
             _ if retired => AppState::Retired,
             Some(membership) if !membership.is_helper() => membership_state(membership),
-            Some(_) | None => AppState::Unattached,
+            Some(_) | None => self
+                .services
+                .held
+                .state(overlay, self.ctx.me.id)
+                .unwrap_or(AppState::Unattached),
         }
     }
 
@@ -238,6 +240,16 @@ impl Site {
     /// Returns whether the application is a deployed site or component.
     pub fn is_hosted(&self, overlay: OverlayId) -> bool {
         self.spec(overlay).is_some_and(|it| it.content.is_some())
+    }
+
+    /// Returns whether the application is a deployed site.
+    pub fn is_site(&self, overlay: OverlayId) -> bool {
+        self.ctx.directory.is_site(overlay)
+    }
+
+    /// Returns whether the node is about to stop.
+    pub const fn is_draining(&self) -> bool {
+        self.ctx.draining
     }
 
     /// Returns whether applications that this node does not know yet may lease its slots.

@@ -286,7 +286,7 @@ impl Site {
         ctx.overlay(opus_overlay::Command::Hint(hint));
         for membership in self.memberships.iter_mut() {
             if membership.is_rooted() {
-                membership.announce_address(ctx);
+                sync::spread_own_address(ctx, membership.overlay);
             } else if let Some(root) = membership.admitted_by().map(|root| root.id)
                 && membership.has_source()
                 && ctx.is_connected(root)
@@ -428,6 +428,7 @@ impl Site {
 
     /// Wins the claims against an unreachable root. Joins and heartbeats are repeated by timers.
     pub(super) fn on_dial_failed(&mut self, now: Time, peer: NodeId) {
+        self.router().suspect_root(now, peer);
         if self
             .memberships
             .iter()

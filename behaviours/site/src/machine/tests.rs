@@ -7,6 +7,7 @@
 
 mod cell;
 mod help;
+mod holders;
 mod hostile;
 mod many;
 mod members;

@@ -110,6 +110,7 @@ fn send_heartbeat(site: &mut Site, now: Time, overlay: OverlayId, root: &Contact
                 overlay,
                 standby,
                 edition,
+                holder: false,
             },
         );
     }

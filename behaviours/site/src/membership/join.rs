@@ -18,8 +18,8 @@ use crate::{
     timer::{Timer, backoff, jitter},
     uplink::UplinkShare,
     wire::{
-        EPOCH_MAX, JoinRefusal, JoinRequest, MemberState, Message, Programs, ProxiedWelcome, Role,
-        RootAnnouncement, SAMPLE_MAX, Welcome,
+        JoinRefusal, JoinRequest, MemberState, Message, Programs, ProxiedWelcome, Role, SAMPLE_MAX,
+        Welcome,
     },
 };
 
@@ -375,14 +375,11 @@ impl Membership {
 
     /// Announces this node as the root, with an epoch above all known ones.
     pub(crate) fn announce_root(&mut self, ctx: &mut Ctx) {
-        let known = ctx.directory.root(self.overlay).map_or(0, |it| it.epoch);
-        let known = known.max(ctx.access.rival_epoch(self.overlay));
-        let epoch = ctx.next_root_epoch().max(known + 1).min(EPOCH_MAX);
+        let epoch = sync::outbid_root(ctx, self.overlay);
         self.phase = Phase::Rooted {
             epoch,
             draining: !self.has_source(),
         };
-        self.spread_own_root(ctx, epoch, false);
         let msg = format!("this node roots {}, epoch {epoch}", self.app);
         ctx.log("info", "overlay", msg);
     }
@@ -392,33 +389,8 @@ impl Membership {
         let Phase::Rooted { epoch, .. } = self.phase else {
             return false;
         };
-        self.spread_own_root(ctx, epoch, true);
+        sync::spread_own_root(ctx, self.overlay, epoch, true);
         true
-    }
-
-    /// At the root: announces this node's new address.
-    pub(crate) fn announce_address(&self, ctx: &mut Ctx) {
-        let known = ctx.directory.root(self.overlay);
-        if let Some(mut announcement) = known.filter(|it| it.root.id == ctx.me.id).cloned() {
-            announcement.root = ctx.me.clone();
-            announcement.revision = announcement.revision.saturating_add(1);
-            ctx.access.sign_root(&ctx.directory, &mut announcement);
-            sync::spread_root(ctx, None, &announcement);
-        }
-    }
-
-    fn spread_own_root(&self, ctx: &mut Ctx, epoch: u64, gone: bool) {
-        let mut announcement = RootAnnouncement {
-            overlay: self.overlay,
-            root: ctx.me.clone(),
-            epoch,
-            gone,
-            revision: 0,
-            boots: ctx.boots_beside(epoch),
-            proof: None,
-        };
-        ctx.access.sign_root(&ctx.directory, &mut announcement);
-        sync::spread_root(ctx, None, &announcement);
     }
 
     /// Records the root of the tree. Returns the command that makes the overlay machine join the

@@ -18,6 +18,8 @@ use crate::{Command, Refusal, Site, access};
 
 /// A subscription ends after this many polls without a lookup.
 const IDLE_POLLS: u32 = 60;
+/// The same for a site, of which a gateway may have hundreds.
+const SITE_IDLE_POLLS: u32 = 3;
 /// Kademlia is searched for a service only within this many polls of its last lookup.
 const ACTIVE_POLLS: u32 = 10;
 /// Latency bound for a service whose spec is unknown: a delay that any user notices.
@@ -155,8 +157,21 @@ impl Subscriptions {
             let asks = it.rate;
             commands.push(Command::Subscribe { overlay, asks });
         }
-        self.services
-            .retain(|_, it| it.idle < IDLE_POLLS || it.is_held);
+        self.services.retain(|&overlay, service| {
+            // A gateway that only fetches pieces has no demand that must fade.
+            let is_brief = service.rate <= 0.0 && site.is_site(overlay);
+            let stays = service.is_held
+                || service.idle
+                    < if is_brief {
+                        SITE_IDLE_POLLS
+                    } else {
+                        IDLE_POLLS
+                    };
+            if !stays && site.is_site(overlay) {
+                commands.push(Command::Unsubscribe(overlay));
+            }
+            stays
+        });
         let changed = self.demand.update(needs, |app| site.spec(app)).into_iter();
         let demands = changed.map(|app| (app, self.demand.slots(app)));
         (commands, demands.collect())

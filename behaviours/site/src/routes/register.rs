@@ -13,7 +13,10 @@ impl Router<'_> {
     /// Handles the status of the local replica, or its end.
     pub(crate) fn on_serving(&mut self, now: Time, overlay: OverlayId, status: Option<Serving>) {
         match status {
-            Some(status) if self.memberships.get(overlay).is_some() => {
+            Some(status)
+                if self.memberships.get(overlay).is_some()
+                    || self.services.held.contains(overlay) =>
+            {
                 let known = self.services.replicas.get(&overlay);
                 let is_same = known.is_some_and(|it| {
                     (&it.status.ports, &it.status.listing, it.status.slots)
@@ -21,9 +24,16 @@ impl Router<'_> {
                         && it.status.offers == status.offers
                 });
                 let root = known.and_then(|it| it.root);
-                self.services
-                    .replicas
-                    .insert(overlay, LocalReplica { status, root });
+                let has_new_load =
+                    known.is_some_and(|known| known.has_new_load || known.status != status);
+                self.services.replicas.insert(
+                    overlay,
+                    LocalReplica {
+                        status,
+                        root,
+                        has_new_load,
+                    },
+                );
                 if !is_same {
                     self.register(now, overlay);
                 }
@@ -61,6 +71,12 @@ impl Router<'_> {
 
     /// Sends the status of the local replica, if there is one, to the root.
     pub(crate) fn register(&mut self, now: Time, overlay: OverlayId) {
+        if !self.defer_registration(now, overlay) {
+            self.send_registration(now, overlay);
+        }
+    }
+
+    pub(super) fn send_registration(&mut self, now: Time, overlay: OverlayId) {
         let Some(local) = self.services.replicas.get_mut(&overlay) else {
             return;
         };
@@ -78,6 +94,7 @@ impl Router<'_> {
         replica.proof = prove(&replica.statement());
         replica.offers_proof = replica.offers_statement().and_then(|it| prove(&it));
         let rate = local.status.served;
+        local.has_new_load = false;
         // The root treats the connection as proof that the replica is alive.
         let remote = (root.id != self.ctx.me.id).then_some(root.id);
         let before = std::mem::replace(&mut local.root, remote);
@@ -109,7 +126,7 @@ impl Router<'_> {
     }
 
     /// At the root: handles a registration. A node that has not joined yet is ignored until it
-    /// repeats the message.
+    /// repeats the message, unless it holds a site.
     pub(super) fn on_registration(
         &mut self,
         now: Time,
@@ -120,7 +137,9 @@ impl Router<'_> {
     ) {
         let membership = self.memberships.rooted(overlay);
         let is_member = membership.is_some_and(|it| it.root.roster.contains(from));
-        if is_member && replica.contact.id == from && self.verify(overlay, &replica) {
+        let is_holder = self.is_root(overlay) && self.ctx.directory.is_site(overlay);
+        if (is_member || is_holder) && replica.contact.id == from && self.verify(overlay, &replica)
+        {
             self.add_replica(now, overlay, replica, rate);
         }
     }

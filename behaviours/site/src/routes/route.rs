@@ -20,6 +20,8 @@ const SUBSCRIBERS_MAX: usize = 1_024;
 const TABLE_MAX: usize = 4_096;
 /// Time without a refresh after which a replica or a subscriber expires.
 const EXPIRY: Duration = Duration::from_secs(7);
+/// A holder's heartbeats name each of its sites well within this time.
+const LASTING_EXPIRY: Duration = Duration::from_secs(2 * 3_600);
 /// Time after the last local lookup for which this node stays subscribed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum updates pushed per refresh interval. Later changes wait, so that a flapping replica
@@ -75,6 +77,8 @@ struct RegisteredReplica {
     replica: Replica,
     requests_per_s: Option<f32>,
     refreshed: Time,
+    /// When a holder's heartbeat last named this service.
+    named_at: Option<Time>,
 }
 
 impl ServiceRoute {
@@ -149,10 +153,35 @@ impl ServiceRoute {
             replica,
             requests_per_s,
             refreshed: now,
+            named_at: None,
         };
         let is_stored = self.table.insert(id, entry).is_ok();
         self.remove_cached(id);
         has_changed && is_stored
+    }
+
+    /// Lets any heartbeat of node `id` renew its replica. Returns whether it is registered.
+    pub(super) fn make_lasting(&mut self, now: Time, id: NodeId) -> bool {
+        self.table
+            .get_mut(&id)
+            .map(|entry| entry.named_at = Some(now))
+            .is_some()
+    }
+
+    pub(super) fn renew_lasting(&mut self, now: Time, has_heartbeat: impl Fn(NodeId) -> bool) {
+        for (&id, entry) in &mut self.table {
+            if entry
+                .named_at
+                .is_some_and(|at| now.since(at) < LASTING_EXPIRY)
+                && has_heartbeat(id)
+            {
+                entry.refreshed = now;
+            }
+        }
+    }
+
+    pub(super) const fn unsubscribe_local(&mut self) {
+        self.local = None;
     }
 
     /// At the root: removes a replica. Returns whether it was registered.

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use opus_core::{BoundedMap, NodeId, OverlayId, Time};
 
-use super::{replica::Serving, route::ServiceRoute, wire::RouteMessage};
+use super::{holders::HeldSites, replica::Serving, route::ServiceRoute, wire::RouteMessage};
 use crate::{
     cell::Cell,
     ctx::{Ctx, Interest},
@@ -25,10 +25,11 @@ const DIAL_BACKS_MAX: usize = 64;
 pub(crate) struct Services {
     /// Overflow: further subscriptions get no reply.
     pub(super) routes: BoundedMap<OverlayId, ServiceRoute>,
-    /// Bounded by the memberships.
+    /// Bounded by the attachments.
     pub(super) replicas: BTreeMap<OverlayId, LocalReplica>,
     /// The nodes that local replicas have dialled back, and when each connection is released.
     pub(super) dial_backs: BoundedMap<(OverlayId, NodeId), Time>,
+    pub(crate) held: HeldSites,
 }
 
 /// A replica that runs at this node.
@@ -37,6 +38,8 @@ pub(super) struct LocalReplica {
     pub(super) status: Serving,
     /// The root at which it is registered, unless that is this node.
     pub(super) root: Option<NodeId>,
+    /// Whether its load has changed since then.
+    pub(super) has_new_load: bool,
 }
 
 /// Handles the inputs that concern services, borrowing the parts that they involve.
@@ -54,6 +57,7 @@ impl Services {
             routes: BoundedMap::new(routes_max),
             replicas: BTreeMap::new(),
             dial_backs: BoundedMap::new(DIAL_BACKS_MAX),
+            held: HeldSites::new(),
         }
     }
 
@@ -124,8 +128,9 @@ impl<'a> Router<'a> {
 
     /// Sends the registrations and subscriptions that were waiting for a connection to `peer`.
     pub(crate) fn on_connected(&mut self, now: Time, peer: NodeId) {
+        self.register_again_at(now, peer);
         for (overlay, interest) in self.ctx.interests().get(&peer).cloned().unwrap_or_default() {
-            if interest == Interest::Serve {
+            if interest == Interest::Serve && !self.services.held.contains(overlay) {
                 self.register(now, overlay);
             } else if interest == Interest::Route {
                 self.subscribe_upstream(now, overlay);
@@ -137,6 +142,7 @@ impl<'a> Router<'a> {
 
     /// Removes the replicas and subscriptions that depended on the connection to `peer`.
     pub(crate) fn on_disconnected(&mut self, now: Time, peer: NodeId) {
+        self.register_again_at(now, peer);
         let overlays: Vec<OverlayId> = self.services.routes.keys().copied().collect();
         for overlay in overlays {
             self.remove_replica(now, overlay, peer);
@@ -160,8 +166,13 @@ impl<'a> Router<'a> {
         self.expire_dial_backs(now);
         let served: Vec<OverlayId> = self.services.replicas.keys().copied().collect();
         for overlay in served {
-            self.register(now, overlay);
+            let is_lasting = self.services.held.contains(overlay) && !self.is_root(overlay);
+            if !is_lasting || self.services.replicas[&overlay].has_new_load {
+                self.register(now, overlay);
+            }
         }
+
+        self.services.held.expire_heartbeats(now);
         let routed: Vec<OverlayId> = self.services.routes.keys().copied().collect();
         for overlay in routed {
             self.refresh(now, overlay);
@@ -170,6 +181,7 @@ impl<'a> Router<'a> {
             routes,
             replicas,
             dial_backs,
+            ..
         } = &self.services;
         if !replicas.is_empty() || !routes.is_empty() || !dial_backs.is_empty() {
             self.ctx.timers.set(Timer::Routes, now + REFRESH_INTERVAL);
@@ -182,6 +194,7 @@ impl<'a> Router<'a> {
         let Some(route) = self.services.routes.get_mut(&overlay) else {
             return;
         };
+        route.renew_lasting(now, |node| self.services.held.has_heartbeat(node));
         let has_changed = route.refresh(now, is_root, settled);
         let is_idle = route.is_idle();
         if has_changed {
@@ -242,12 +255,14 @@ impl<'a> Router<'a> {
 
     pub(super) fn is_root(&self, overlay: OverlayId) -> bool {
         self.memberships.rooted(overlay).is_some()
+            || self.services.held.is_rooted_at(overlay, self.ctx.me.id)
     }
 
     /// Returns `false` while this node has replaced the root too recently to know all replicas.
     pub(super) fn is_settled(&self, now: Time, overlay: OverlayId) -> bool {
         let membership = self.memberships.rooted(overlay);
-        let is_successor = membership.is_some_and(|it| it.senders().has_inherited());
+        let is_successor = membership.is_some_and(|it| it.senders().has_inherited())
+            || self.is_root(overlay) && self.services.held.has_taken_over(overlay);
         let route = self.services.routes.get(&overlay);
         let is_new = route.is_none_or(|route| now.since(route.table_started()) < SETTLE_TIME);
         !(is_successor && is_new)

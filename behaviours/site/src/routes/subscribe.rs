@@ -40,8 +40,16 @@ impl Router<'_> {
         self.schedule_refresh(now);
     }
 
+    /// Ends the subscription of this node's clients before its timeout.
+    pub(crate) fn unsubscribe(&mut self, overlay: OverlayId) {
+        if let Some(route) = self.services.routes.get_mut(&overlay) {
+            route.unsubscribe_local();
+        }
+    }
+
     /// Asks a new root at once, if clients wait for their first list.
     pub(crate) fn on_root_announced(&mut self, now: Time, overlay: OverlayId) {
+        self.review_site(now, overlay);
         let route = self.services.routes.get(&overlay);
         if route.is_some_and(|it| it.replicas().next().is_none()) {
             self.subscribe_upstream(now, overlay);

@@ -1,4 +1,5 @@
-//! An entry of the setting `gateway`: `APP=IP:PORT`, or `APP=SCHEME://HOST[:PORT][?OPTIONS]`.
+//! An entry of the setting `gateway`: `APP=IP:PORT`, or
+//! `APP=SCHEME://HOST[:PORT][/PATH][?OPTIONS]`.
 
 use std::{
     collections::BTreeMap,
@@ -8,11 +9,17 @@ use std::{
     sync::LazyLock,
 };
 
-use opus_apps::AppRef;
+use opus_apps::{AppRef, PeerName};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
+use super::Block;
+
 /// The options of an `https` entry, named like the flags of `gateway add`.
-const OPTIONS: &str = "cert, cert-key, acme-contact, acme-cache, acme-directory, acme-root";
+const TLS_OPTIONS: &str = "cert, cert-key, acme-contact, acme-cache, acme-directory, acme-root";
+/// Those of `http` and `https`. Spaces separate the values of a list.
+const WEB_OPTIONS: &str = "redirect-from, trusted-proxy, dns, with";
+/// Maximum values of a list.
+const LIST_MAX: usize = 32;
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b'&').add(b',').add(b' ');
 
 /// All addresses of this machine. `::` includes IPv4.
@@ -33,8 +40,10 @@ pub struct Gate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GateUrl {
     pub scheme: GateScheme,
-    /// In lower case. Empty for [`GateScheme::Tcp`].
+    /// In lower case. Empty for [`GateScheme::Tcp`]. It may begin with `*.`.
     pub host: String,
+    /// The prefix of its requests, such as `/api`. Empty for all.
+    pub path: String,
     pub listen: SocketAddr,
 }
 
@@ -60,8 +69,16 @@ impl FromStr for Gate {
         let mut options = BTreeMap::new();
         for option in query.split_terminator('&') {
             let (name, value) = option.split_once('=').unwrap_or_default();
-            if url.scheme != GateScheme::Https || !OPTIONS.split(", ").any(|it| it == name) {
-                return Err(format!("{option:?}: only https has options: {OPTIONS}"));
+            let is_among = |names: &str| names.split(", ").any(|known| known == name);
+            let is_known = match url.scheme {
+                GateScheme::Https => is_among(TLS_OPTIONS) || is_among(WEB_OPTIONS),
+                GateScheme::Http => is_among(WEB_OPTIONS),
+                GateScheme::Tcp | GateScheme::Tls => false,
+            };
+            if !is_known {
+                return Err(format!(
+                    "{option:?}: http has {WEB_OPTIONS}; only https has {TLS_OPTIONS}"
+                ));
             }
             let value = percent_decode_str(value).decode_utf8_lossy();
             options.insert(name.to_owned(), value.into_owned());
@@ -69,7 +86,69 @@ impl FromStr for Gate {
         if options.contains_key("cert") != options.contains_key("cert-key") {
             return Err("cert and cert-key need each other".to_owned());
         }
-        Ok(Self { app, url, options })
+
+        let gate = Self { app, url, options };
+        gate.check()?;
+        Ok(gate)
+    }
+}
+
+impl Gate {
+    /// The values of an option.
+    pub fn list(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.options
+            .get(name)
+            .into_iter()
+            .flat_map(|values| values.split_whitespace())
+    }
+
+    /// The options that determine its certificate.
+    pub fn tls_options(&self) -> BTreeMap<String, String> {
+        let mut options = self.options.clone();
+        options.retain(|name, _| TLS_OPTIONS.split(", ").any(|known| known == name));
+        options
+    }
+
+    /// Whether the node answers DNS for its hosts.
+    pub fn has_dns(&self) -> bool {
+        self.options.contains_key("dns")
+    }
+
+    fn check(&self) -> Result<(), String> {
+        let check_list = |name: &str, expected: &str, is_valid: &dyn Fn(&str) -> bool| match self
+            .list(name)
+            .find(|value| !is_valid(value))
+        {
+            Some(value) => Err(format!("{name}: {value:?} is not {expected}")),
+            None if self.list(name).count() > LIST_MAX => {
+                Err(format!("{name} has more than {LIST_MAX} values"))
+            }
+            None => Ok(()),
+        };
+        check_list(
+            "redirect-from",
+            "another host name in lower case",
+            &|host| is_host(host) && host != self.url.host,
+        )?;
+        check_list("trusted-proxy", "an address or a block", &|block| {
+            block.parse::<Block>().is_ok()
+        })?;
+        check_list("with", "a peer id", &|peer| {
+            peer.parse::<PeerName>().is_ok()
+        })?;
+        check_list("dns", "on", &|value| value == "on")?;
+
+        let host = &self.url.host;
+        let is_name = !host.starts_with('*') && host.parse::<IpAddr>().is_err();
+        if self.has_dns()
+            && (!is_name || self.url.is_local() || host.rsplit('.').next() == Some("opus"))
+        {
+            return Err(format!("dns needs a public host name, which {host} is not"));
+        }
+        if host.starts_with('*') && self.options.contains_key("redirect-from") {
+            return Err("redirect-from cannot lead to a wildcard".to_owned());
+        }
+        Ok(())
     }
 }
 
@@ -97,10 +176,10 @@ impl FromStr for GateUrl {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        parse_url(&text.to_lowercase()).ok_or_else(|| {
+        parse_url(text).ok_or_else(|| {
             format!(
-                "{text:?} is not an address and port, nor a URL without a path; write IP:PORT, or \
-                 http://, https:// or tls:// and then HOST[:PORT] in ASCII"
+                "{text:?} is not an address and port, nor a URL; write IP:PORT, or \
+                 http://, https:// or tls:// and then HOST[:PORT][/PATH] in ASCII"
             )
         })
     }
@@ -115,32 +194,49 @@ impl fmt::Display for GateUrl {
             GateScheme::Tls => ("tls", 443),
         };
         match self.listen.port() {
-            port if port == default => write!(f, "{scheme}://{}", self.host),
-            port => write!(f, "{scheme}://{}:{port}", self.host),
+            port if port == default => write!(f, "{scheme}://{}{}", self.host, self.path),
+            port => write!(f, "{scheme}://{}:{port}{}", self.host, self.path),
         }
     }
 }
 
 fn parse_url(text: &str) -> Option<GateUrl> {
-    let (scheme, rest, port) = match text.trim_end_matches('/').split_once("://") {
-        Some(("http", rest)) => (GateScheme::Http, rest, "80"),
-        Some(("https", rest)) => (GateScheme::Https, rest, "443"),
-        Some(("tls", rest)) => (GateScheme::Tls, rest, "443"),
-        _ => (GateScheme::Tcp, "", ""),
+    let Some((scheme, rest)) = text.trim_end_matches('/').split_once("://") else {
+        return Some(GateUrl {
+            scheme: GateScheme::Tcp,
+            host: String::new(),
+            path: String::new(),
+            listen: text.parse().ok()?,
+        });
     };
-    let (host, port) = rest.split_once(':').unwrap_or((rest, port));
-    let host = host.trim_end_matches('.').to_owned();
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-    let is_label = |it: &str| (1..=63).contains(&it.len()) && it.bytes().all(is_allowed);
-    let listen = match port.parse() {
-        Ok(port @ 1..) if host.split('.').all(is_label) => SocketAddr::new(*ANY_IP, port),
-        _ => text.parse().ok()?,
+    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let (scheme, port) = match &*scheme.to_lowercase() {
+        "http" => (GateScheme::Http, "80"),
+        "https" => (GateScheme::Https, "443"),
+        "tls" if path.is_empty() => (GateScheme::Tls, "443"),
+        _ => return None,
     };
-    Some(GateUrl {
+
+    let (host, port) = authority.split_once(':').unwrap_or((authority, port));
+    let host = host.trim_end_matches('.').to_lowercase();
+    let listen = SocketAddr::new(*ANY_IP, port.parse().ok().filter(|&port| port > 0)?);
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~@".contains(&byte);
+    let is_segment =
+        |segment: &str| !matches!(segment, "" | "." | "..") && segment.bytes().all(is_allowed);
+    let is_valid = is_host(host.strip_prefix("*.").unwrap_or(&host))
+        && path.split('/').skip(1).all(is_segment);
+    is_valid.then(|| GateUrl {
         scheme,
         host,
+        path: path.to_owned(),
         listen,
     })
+}
+
+fn is_host(text: &str) -> bool {
+    let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');
+    text.split('.')
+        .all(|label| (1..=63).contains(&label.len()) && label.bytes().all(is_allowed))
 }
 
 #[cfg(test)]
@@ -150,12 +246,19 @@ mod tests {
     #[test]
     fn parses_entries_to_their_normal_form() {
         let normal = |text: &str| text.parse::<Gate>().map(|it| it.to_string());
-        for same in ["kv=127.0.0.1:80", "kv=https://a:8?cert=/A%26&cert-key=B"] {
+        for same in [
+            "kv=127.0.0.1:80",
+            "kv=https://a:8?cert=/A%26&cert-key=B",
+            "kv=http://*.a:8/Api/v1?trusted-proxy=10.0.0.0/8%20::1",
+            "kv=https://a?dns=on&redirect-from=www.a",
+        ] {
             assert_eq!(normal(same).unwrap(), same);
         }
         assert_eq!(normal("kv=TLS://A.b.:443/").unwrap(), "kv=tls://a.b");
-        let wrong = "kv kv=80 k!=127.0.0.1:80 kv=ftp://a kv=http:// kv=http://a/b kv=http://a:0 \
-                     kv=https://a?cert=b kv=https://a?b=c kv=tls://a?acme-root=b";
+        let wrong = "kv kv=80 k!=127.0.0.1:80 kv=ftp://a kv=http:// kv=tls://a/b kv=http://a:0 \
+                     kv=https://a?cert=b kv=https://a?b=c kv=tls://a?acme-root=b kv=http://a/../b \
+                     kv=http://a.*.b kv=http://a.opus?dns=on kv=http://a?with=b \
+                     kv=http://a?redirect-from=a kv=http://a?trusted-proxy=b";
         for text in wrong.split(' ') {
             assert!(normal(text).is_err(), "{text}");
         }

@@ -256,7 +256,7 @@ impl ValueKind {
         } else if self == Self::Gates {
             let gate = text.parse::<Gate>();
             gate.map(|it| {
-                if it.options.is_empty() {
+                if it.options.is_empty() && it.url.path.is_empty() {
                     lower
                 } else {
                     it.to_string()

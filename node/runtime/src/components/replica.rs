@@ -33,7 +33,10 @@ impl NodeReplica {
         permit: Option<Vec<u8>>,
     ) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
         let app: AppRef = app.parse()?;
-        let mut options = AttachOptions::default();
+        let mut options = AttachOptions {
+            holder: true,
+            ..AttachOptions::default()
+        };
         options.permits.extend(permit);
         let requested = handle.ask(move |core| {
             if core.is_cut_off(&app) {

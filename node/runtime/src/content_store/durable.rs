@@ -33,6 +33,11 @@ impl DurableReleases {
         }
     }
 
+    pub(super) fn forget(&mut self, dir: &PieceDir) {
+        drop(fs::remove_file(dir.path().join(FILE)));
+        *self = Self::default();
+    }
+
     pub(super) fn complete(&self) -> Option<Digest> {
         self.complete.map(|release| Digest(release.manifest))
     }

@@ -6,26 +6,33 @@ use std::{collections::BTreeSet, fs, io, path::PathBuf, time::Duration};
 
 use bytes::Bytes;
 use opus_apps::{ContentKind, Precedence, Release};
-use opus_content::PieceDir;
+use opus_content::{
+    PieceDir,
+    rules::{HEADERS_PATH, REDIRECTS_PATH},
+};
 use opus_core::Time;
 use opus_fetch::{
     CopyFacts, CopyProgress, CopyRoom, Digest, DiskCommand, HolderDuty, HolderState, ReleaseChoice,
-    RoomShortage, manifest::Piece,
+    RoomShortage, SiteState, manifest::Piece,
 };
 
 use super::{
     durable::DurableReleases,
     load::{LoadSamples, SAMPLE_TIME},
+    mirror::{self, MirroredReleases},
     upload::{PendingUpload, UPLOAD_TIME},
 };
 use crate::{
-    hosting::{Held, RunState},
+    hosting::{Held, MirrorJob, RunState},
     page::words::Unit,
     runtime::content::HostedApp,
 };
 
 /// A complete copy waits this long for a spec that the disk has lost.
 const ORPHAN_TIME: Duration = Duration::from_secs(7 * 86_400);
+
+/// Time after its last visitor for which a released gateway is reported.
+const OLD_GATEWAY_TIME: Duration = Duration::from_secs(86_400);
 
 /// An empty file that marks a copy as uploaded by a local user.
 const UPLOADED_FILE: &str = "uploaded";
@@ -45,6 +52,8 @@ pub(super) struct LocalCopy {
     upload: PendingUpload,
     watched_until: Time,
     load: LoadSamples,
+    has_rules: bool,
+    mirror: Option<MirroredReleases>,
 }
 
 impl LocalCopy {
@@ -55,6 +64,8 @@ impl LocalCopy {
         Self {
             is_uploaded: dir.path().join(UPLOADED_FILE).exists(),
             room: CopyRoom::new(dir.measure()),
+            has_rules: false,
+            mirror: MirroredReleases::of_last_run(now, &dir),
             durable,
             dir,
             version: Precedence::default(),
@@ -83,8 +94,7 @@ impl LocalCopy {
                     .fits(PieceDir::room_for(piece.len() as u64), limit)
                 {
                     self.kept_until = now;
-                    let cause = "limits.disk is reached, or the disk is full";
-                    return Err(io::Error::new(io::ErrorKind::QuotaExceeded, cause));
+                    return Err(no_room());
                 }
                 self.write(piece)?;
             }
@@ -112,6 +122,58 @@ impl LocalCopy {
         self.progress.problem().is_none()
     }
 
+    pub(super) fn on_mirror_job(&mut self, job: MirrorJob, room: u64) {
+        match job {
+            MirrorJob::Open(reply) => {
+                // Its first record names the releases to keep.
+                let mirror = self.mirror.get_or_insert_default();
+                mirror.unclaimed_until = None;
+                mirror.is_swept = true;
+                drop(reply.send((
+                    self.dir.clone(),
+                    mirror::read_record(&self.dir).unwrap_or_default(),
+                )));
+            }
+            MirrorJob::Record(record, reply) => {
+                if let Some(mirror) = &mut self.mirror {
+                    drop(reply.send(mirror.record(&self.dir, &record)));
+                }
+            }
+            MirrorJob::Write(piece, reply) => {
+                let fits = PieceDir::room_for(piece.len() as u64)
+                    <= room.saturating_add(self.room.promised_bytes());
+                if self.mirror.is_some() {
+                    drop(reply.send(if fits {
+                        self.write(&piece)
+                    } else {
+                        Err(no_room())
+                    }));
+                }
+            }
+            MirrorJob::Close(reply) => {
+                self.close_mirror();
+                reply.send(()).unwrap_or_default();
+            }
+        }
+    }
+
+    pub(super) fn has_outdated_mirror(&self, app: &HostedApp) -> bool {
+        self.mirror.is_some() && self.version != app.version
+    }
+
+    fn close_mirror(&mut self) {
+        self.mirror = None;
+        mirror::delete_record(&self.dir);
+        if !self.progress.is_listed() && !self.is_held() {
+            self.kept_until = Time::ZERO;
+        }
+    }
+
+    /// Whether the files are more than a mirror.
+    fn is_held(&self) -> bool {
+        self.is_uploaded || self.durable.complete().is_some()
+    }
+
     /// Reads a piece. Deletes a damaged one.
     pub(super) fn read(&mut self, digest: &Digest) -> Option<Bytes> {
         let read = self.dir.read(digest);
@@ -137,10 +199,27 @@ impl LocalCopy {
 
     /// Deletes the files if their time is over. Returns whether any are left.
     pub(super) fn expire(&mut self, now: Time) -> bool {
-        if self.room.used_bytes() > 0 && now >= self.kept_until.max(self.upload.until) {
-            self.delete();
+        if self
+            .mirror
+            .as_ref()
+            .and_then(|mirror| mirror.unclaimed_until)
+            .is_some_and(|until| until <= now)
+        {
+            self.close_mirror();
         }
-        self.room.used_bytes() > 0
+
+        let is_over = self.room.used_bytes() > 0 && now >= self.kept_until.max(self.upload.until);
+        let is_held = self.is_held();
+        match &mut self.mirror {
+            None if is_over => self.delete(),
+            Some(mirror) if is_over && (is_held || !mirror.is_swept) => {
+                mirror.is_swept = true;
+                self.dir.keep_only(mirror.kept.into_iter().flatten());
+                self.stop_holding();
+            }
+            None | Some(_) => {}
+        }
+        self.room.used_bytes() > 0 || self.mirror.is_some()
     }
 
     /// Advances the copy, and completes the terms of `app`. Returns the machine's new inventory.
@@ -184,9 +263,16 @@ impl LocalCopy {
         }
         self.settle_promise(app, run);
 
-        app.terms.has_content = self.room.used_bytes() > 0;
+        app.terms.has_content =
+            self.room.used_bytes() > 0 && (self.mirror.is_none() || self.is_held());
         app.terms.is_watched = now < self.watched_until;
         app.terms.state = self.state(now, run);
+        app.terms.state.site = app.terms.is_site.then_some(SiteState {
+            has_rules: self.has_rules,
+            has_old_gateway: run
+                .old_gateway_at
+                .is_some_and(|at| now - at < OLD_GATEWAY_TIME),
+        });
         let current = app.content.current;
         if !facts.is_needed()
             && let Some(shortage) = self.room.shortage_of_spare(current.bytes, *room)
@@ -199,7 +285,13 @@ impl LocalCopy {
     /// The entry for the runner.
     pub(super) fn held(&self, app: &HostedApp) -> Option<Held> {
         let release = self.choice.chosen().filter(|_| app.must_attach)?;
+        let before = self.durable.before(release);
+        let earlier = app.content.fallbacks().filter(|&listed| {
+            listed != release
+                && (Some(listed) == app.content.previous || Some(Digest(listed.manifest)) == before)
+        });
         Some(Held {
+            earlier: earlier.map(|listed| Digest(listed.manifest)).collect(),
             app: app.name.clone(),
             dir: self.dir.clone(),
             kind: release.kind,
@@ -301,6 +393,9 @@ impl LocalCopy {
             if manifest.files().iter().map(|it| it.bytes).sum::<u64>() != release.bytes {
                 return Err("the manifest does not match the spec".to_owned());
             }
+            self.has_rules = [REDIRECTS_PATH, HEADERS_PATH]
+                .iter()
+                .any(|path| manifest.file(path).is_some());
             self.sweep(now, app, run);
             if release.kind == ContentKind::Wasm
                 && app.must_attach
@@ -331,13 +426,14 @@ impl LocalCopy {
     fn sweep(&mut self, now: Time, app: &HostedApp, run: &RunState) {
         let previous = app.content.previous.map(|it| Digest(it.manifest));
         let chosen = self.choice.chosen().map(|release| Digest(release.manifest));
-        let kept = vec![
+        let mut kept = vec![
             Some(app.terms.manifest),
             previous,
             run.serving,
             chosen,
             self.durable.before(app.content.current),
         ];
+        kept.extend(self.mirror.iter().flat_map(|mirror| mirror.kept));
         if now >= self.upload.until && self.swept.as_ref() != Some(&kept) {
             self.swept = Some(kept.clone());
             self.dir
@@ -371,9 +467,13 @@ impl LocalCopy {
     }
 
     fn write(&mut self, piece: &[u8]) -> io::Result<()> {
+        // The mirror and the holder may both have fetched it.
+        let is_counted = self.mirror.is_some() && self.dir.path_of(&Digest::of(piece)).exists();
         self.dir.write(piece)?;
         self.durable.on_write();
-        self.room.on_written(PieceDir::room_for(piece.len() as u64));
+        if !is_counted {
+            self.room.on_written(PieceDir::room_for(piece.len() as u64));
+        }
         Ok(())
     }
 
@@ -381,11 +481,23 @@ impl LocalCopy {
         if let Err(error) = fs::remove_dir_all(self.dir.path()) {
             tracing::debug!(%error, "failed to delete hosted content");
         }
+        self.stop_holding();
+    }
+
+    fn stop_holding(&mut self) {
+        drop(fs::remove_file(self.dir.path().join(UPLOADED_FILE)));
+        self.durable.forget(&self.dir);
         self.room.on_measured(self.dir.measure());
         self.choice.pause();
         self.is_uploaded = false;
-        self.durable = DurableReleases::default();
     }
+}
+
+fn no_room() -> io::Error {
+    io::Error::new(
+        io::ErrorKind::QuotaExceeded,
+        "limits.disk is reached, or the disk is full",
+    )
 }
 
 fn lacks_room(shortage: RoomShortage) -> String {

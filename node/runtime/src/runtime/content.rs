@@ -155,6 +155,7 @@ impl ContentControl<'_> {
             duty,
             has_content: false,
             is_watched: false,
+            is_site: content.current.kind == ContentKind::Site,
             report_spread: (REPORT_SPACING
                 * nodes.map_or(0, |it| it.count.try_into().unwrap_or(u32::MAX)))
             .min(REPORT_SPREAD_MAX),

@@ -84,6 +84,10 @@ impl Endpoints {
         }
         let now = ctx.now();
         for (service, mut ports) in wiring.replicas.poll_records(now) {
+            // A node may hold hundreds of sites, and each record costs a lookup.
+            if ctx.site().is_site(service) {
+                continue;
+            }
             if ctx.site().is_private(service) {
                 ports.clear();
             }

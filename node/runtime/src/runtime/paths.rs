@@ -195,6 +195,17 @@ impl PathControl<'_> {
         self.ctx.behaviour().opus.survey.inbound()
     }
 
+    /// Takes the receiver of other gateways' reports; `None` after the first call.
+    pub(crate) fn take_gateway_reports(&mut self) -> Option<Inbound> {
+        self.ctx.behaviour().opus.gateways.inbound()
+    }
+
+    /// Opens the substream for a gateway's report on the best connection.
+    pub(crate) fn open_gateway_report(&mut self, peer: NodeId) -> Option<Requested> {
+        let (best, _) = self.streams().connections(peer).next()?;
+        Some(self.ctx.behaviour().opus.gateways.open_on(peer, best))
+    }
+
     /// Opens the substream of a survey on the best connection.
     pub(crate) fn open_survey(&mut self, peer: NodeId) -> Option<(SurveyPath, Requested)> {
         let (best, end) = self.streams().connections(peer).next()?;

@@ -24,6 +24,7 @@ use tokio::sync::watch;
 pub(super) use self::addresses::{ips_of, is_private, locate_client};
 use self::pages::PageRequests;
 pub use self::{
+    addresses::widest_ips,
     node_routes::NodeRoutes,
     pages::TablePage,
     subscription::{ChosenReplica, ClientPlace, ReplicaSet, Subscription},

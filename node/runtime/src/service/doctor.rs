@@ -149,6 +149,7 @@ fn network_checks(core: &mut Core) -> Vec<Check> {
     checks.extend([delivery::delivery(core), delivery::uplink(core)]);
     checks.extend(replicas::check(core));
     checks.extend(super::content::check(core));
+    checks.extend(super::content::check_rules(core));
     checks.extend(super::refresh::check(core));
     checks
 }

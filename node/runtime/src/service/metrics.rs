@@ -4,12 +4,13 @@
 use std::{net::IpAddr, sync::Mutex};
 
 use opus_config::settings::Settings;
+use opus_http::metrics::Exposition;
 use opus_ipc::message::{Fault, MeshSums, OverlayLine, Role};
 use opus_transport::task::{PanicWatch, lock};
 
 use super::{ctx::ServiceCtx, doctor::DiskProbe, overlays, request_counts::RequestCounts, status};
 use crate::{
-    page::metrics::{self, APPS_MAX, Series, escaped, put},
+    page::metrics::{self, APPS_MAX, Series},
     runtime::Core,
 };
 
@@ -114,21 +115,20 @@ pub(super) async fn render(
     served: &Mutex<RequestCounts>,
     series: &mut Series,
 ) -> Result<String, Fault> {
-    let node = metrics::render(&status::status(ctx, disk, Role::Admin).await?, series);
+    let mut text = metrics::render(&status::status(ctx, disk, Role::Admin).await?, series);
     let mut overlays = overlays::list(ctx).await?;
     // Beyond the limit, prefer the applications that have traffic counters too.
     overlays.sort_by_key(|line| !series.has_label(&line.app));
-    let mut text = node + &text(&overlays);
+    write_overlays(&mut text, &overlays);
     let served = lock(served).clone();
     let apps = served.apps();
     let names = move |core: &mut Core| apps.iter().map(|&app| core.name_of(app)).collect();
     let names: Vec<_> = ctx.handle.ask(names).await?;
     served.write(&names, &mut text);
     let panics = PanicWatch::start().panics().map_or(0, |it| it.count);
-    text.push_str("# TYPE opus_panics counter\n# HELP opus_panics Panics of tasks: defects.\n");
-    put(&mut text, format_args!("opus_panics_total {panics}"));
-    text.push_str("# EOF\n");
-    Ok(text)
+    text.counter("opus_panics", "Panics of tasks: defects.")
+        .sample(&[], panics);
+    Ok(text.finish())
 }
 
 pub(super) fn may_scrape(ctx: &ServiceCtx, client: IpAddr, own: IpAddr) -> bool {
@@ -146,35 +146,28 @@ fn mesh(line: &OverlayLine) -> Option<&MeshSums> {
     line.sums.mesh.as_ref()
 }
 
-fn text(lines: &[OverlayLine]) -> String {
-    let mut text = String::new();
+fn write_overlays(text: &mut Exposition, lines: &[OverlayLine]) {
     for (name, help, value) in GAUGES {
-        put(&mut text, format_args!("# TYPE opus_overlay_{name} gauge"));
-        if name.ends_with("_seconds") {
-            put(
-                &mut text,
-                format_args!("# UNIT opus_overlay_{name} seconds"),
-            );
-        }
-        put(&mut text, format_args!("# HELP opus_overlay_{name} {help}"));
+        text.gauge(&format!("opus_overlay_{name}"), help);
         for line in lines.iter().take(APPS_MAX) {
             let part = if line.sums.whole { "whole" } else { "branch" };
             if let Some(value) = value(line) {
-                let app = escaped(&line.app);
-                put(
-                    &mut text,
-                    format_args!("opus_overlay_{name}{{app=\"{app}\",part=\"{part}\"}} {value}"),
-                );
+                text.sample(&[("app", &line.app), ("part", part)], value);
             }
         }
     }
-    text
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::page::sample::overlay;
+
+    fn text(lines: &[OverlayLine]) -> String {
+        let mut text = Exposition::default();
+        write_overlays(&mut text, lines);
+        text.finish()
+    }
 
     #[test]
     fn figures_are_gauges_with_coverage_and_age() {

@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 
 use opus_core::OverlayId;
+use opus_http::metrics::Exposition;
 use opus_ipc::message::{AppReport, Step};
 
-use crate::page::metrics::{APPS_MAX, put};
+use crate::page::metrics::APPS_MAX;
 
 /// Upper bounds of the buckets, in milliseconds. One more bucket holds all slower requests.
 const BOUNDS_MS: [f64; 12] = [
@@ -49,7 +50,7 @@ impl RequestCounts {
     }
 
     /// Appends the counts as `OpenMetrics` text. `names` are in the order of [`Self::apps`].
-    pub(super) fn write(&self, names: &[String], text: &mut String) {
+    pub(super) fn write(&self, names: &[String], text: &mut Exposition) {
         type Counter = (&'static str, &'static str, fn(&AppCounts) -> u64);
         const COUNTERS: [Counter; 2] = [
             ("requests", "Requests that local programs answered.", |it| {
@@ -63,36 +64,19 @@ impl RequestCounts {
         ];
         let apps = || names.iter().zip(self.0.values());
         for (name, help, count) in COUNTERS {
-            put(
-                text,
-                format_args!(
-                    "# TYPE opus_service_{name} counter\n# HELP opus_service_{name} {help}"
-                ),
-            );
+            text.counter(&format!("opus_service_{name}"), help);
             for (app, counts) in apps() {
-                let count = count(counts);
-                put(
-                    text,
-                    format_args!("opus_service_{name}_total{{app=\"{app}\"}} {count}"),
-                );
+                text.sample(&[("app", app)], count(counts));
             }
         }
-        put(
-            text,
-            format_args!(
-                "# TYPE {LATENCY} histogram\n# UNIT {LATENCY} seconds\n\
-                 # HELP {LATENCY} Request latency, as reported by programs."
-            ),
-        );
+
+        text.histogram(LATENCY, "Request latency, as reported by programs.");
         for (app, counts) in apps() {
             let bounds = BOUNDS_MS.iter().map(|bound| format!("{:?}", bound / 1e3));
             let mut sum = 0_u64;
             for (bound, answers) in bounds.chain(["+Inf".to_owned()]).zip(counts.buckets) {
                 sum = sum.saturating_add(answers);
-                put(
-                    text,
-                    format_args!("{LATENCY}_bucket{{app=\"{app}\",le=\"{bound}\"}} {sum}"),
-                );
+                text.sample(&[("app", app), ("le", &bound)], sum);
             }
         }
     }
@@ -119,8 +103,9 @@ mod tests {
         let mut served = RequestCounts::default();
         served.record(OverlayId(7), &report(&[(3.0, 10), (1_000.0, 2)]));
         served.record(OverlayId(7), &report(&[(5.0, 4), (9e9, 4)]));
-        let mut text = String::new();
+        let mut text = Exposition::default();
         served.write(&["kv.abc".to_owned()], &mut text);
+        let text = text.finish();
         for wanted in [
             "opus_service_requests_total{app=\"kv.abc\"} 20\n",
             "opus_service_requests_in_time_total{app=\"kv.abc\"} 10\n",

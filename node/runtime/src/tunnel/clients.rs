@@ -4,20 +4,18 @@ use std::{
     io,
     net::SocketAddr,
     sync::{
-        Arc, Mutex, PoisonError,
+        Mutex, PoisonError,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use opus_keys::sys;
-use opus_places::{Claimant, HeldPlace, Places};
-use opus_transport::task::lock;
+use opus_places::Admission;
 use opus_tunnel::Budget;
 use tokio::{
     net::{TcpListener, TcpStream},
-    sync::Notify,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep},
 };
 
 use super::socket;
@@ -25,12 +23,10 @@ use crate::runtime::{Handle, Level};
 
 /// Minimum time between two log lines about one limit.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// Interval at which a waiting client checks whether a limit has been raised.
-const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Pause after a failed `accept`.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 /// Time after reaching the limit in which idle connections close.
 const CROWDED_TIME: Duration = Duration::from_secs(2);
-/// Visitors that wait for a place. Overflow: those of the greediest address are reset.
-const WAITING_MAX: usize = 256;
 /// File descriptors of one client: its own socket and, for a local replica, the program's.
 const FILES_PER_CLIENT: u64 = 2;
 /// File descriptors left to the rest of the node, or half of all if that is less.
@@ -41,31 +37,15 @@ const FILES_MAX: u64 = 1 << 20;
 /// The clients of gateways, of `tunnel.open`, and of the tunnels from other nodes.
 #[derive(Debug)]
 pub struct Clients {
-    places: Places,
-    /// Visitors that have connected, and wait for a place.
-    waiting: Places,
-    /// When a client last found no free place.
-    full_at: Mutex<Option<Instant>>,
+    pub admission: Admission,
     /// `limits.clients`. Overflow: local clients wait, and remote ones go to another replica.
     limit: AtomicUsize,
     /// `limits.idle_s`.
     idle_s: AtomicU64,
-    left: Notify,
     warning: LimitWarning,
     accept_warning: LimitWarning,
     pub(super) budget: Budget,
 }
-
-/// The place of one client. It becomes free when dropped.
-#[derive(Debug)]
-pub struct ClientPermit {
-    place: HeldPlace,
-    /// Dropped after the place, so that the woken client finds it free.
-    _wake: WakeOnDrop,
-}
-
-#[derive(Debug)]
-struct WakeOnDrop(Arc<Clients>);
 
 /// Logs that a limit is reached, at most once a minute.
 #[derive(Debug, Default)]
@@ -75,12 +55,9 @@ impl Default for Clients {
     /// No limit but the process's, as for a node embedded in another program.
     fn default() -> Self {
         Self {
-            places: Places::default(),
-            waiting: Places::default(),
-            full_at: Mutex::default(),
+            admission: Admission::default(),
             limit: usize::MAX.into(),
             idle_s: 0.into(),
-            left: Notify::new(),
             warning: LimitWarning::default(),
             accept_warning: LimitWarning::default(),
             budget: Budget::default(),
@@ -96,12 +73,8 @@ impl Clients {
         self.idle_s.store(idle_s, Relaxed);
     }
 
-    /// Admits a client, or logs the limit that prevents it.
-    pub(super) fn try_admit(
-        self: &Arc<Self>,
-        handle: &Handle,
-        claimant: Claimant,
-    ) -> Option<ClientPermit> {
+    /// The lowest of all limits. Logs it if it is reached.
+    pub fn limit(&self, handle: &Handle) -> usize {
         let admission = *handle.traffic().admission().borrow();
         self.budget.set_limit(admission.window_growth);
         let limits = [
@@ -112,44 +85,24 @@ impl Clients {
                 "raise the hard limit on open files (ulimit -Hn, or LimitNOFILE)",
             ),
         ];
-        let (limit, remedy) = limits.into_iter().min_by_key(|(limit, _)| *limit)?;
+        let (limit, remedy) = limits
+            .into_iter()
+            .min_by_key(|(limit, _)| *limit)
+            .unwrap_or_default();
 
-        let count = self.places.count();
+        let count = self.admission.places().count();
         if count >= limit {
-            *lock(&self.full_at) = Some(Instant::now());
             self.warning.log(handle, || {
                 format!("{count} clients have reached the limit, so new ones must wait; {remedy}")
             });
         }
 
-        Some(ClientPermit {
-            place: self.places.take(claimant, limit)?,
-            _wake: WakeOnDrop(Arc::clone(self)),
-        })
+        limit
     }
 
     /// Whether a client has just found no free place, so that idle ones should leave.
     pub fn is_crowded(&self) -> bool {
-        lock(&self.full_at).is_some_and(|at| at.elapsed() < CROWDED_TIME)
-    }
-
-    /// Lets a visitor wait outside the listener's backlog, where it would hold up all others.
-    pub fn join_queue(&self, claimant: Claimant) -> Option<HeldPlace> {
-        self.waiting.take(claimant, WAITING_MAX)
-    }
-
-    /// Waits until a client can be admitted.
-    pub(super) async fn admit(
-        self: &Arc<Self>,
-        handle: &Handle,
-        claimant: Claimant,
-    ) -> ClientPermit {
-        loop {
-            if let Some(permit) = self.try_admit(handle, claimant) {
-                return permit;
-            }
-            timeout(RECHECK_INTERVAL, self.left.notified()).await.ok();
-        }
+        self.admission.was_full_within(CROWDED_TIME)
     }
 
     /// `limits.idle_s`.
@@ -169,29 +122,15 @@ impl Clients {
                 Err(error) if error.kind() != io::ErrorKind::InvalidInput => error,
                 done => return done,
             };
-            let at = listener.local_addr()?;
-            self.accept_warning.log(handle, || {
-                format!("failed to accept clients at {at}: {error}; check the limit on files")
-            });
-            sleep(RECHECK_INTERVAL).await;
+            self.warn_of_accept(handle, listener.local_addr()?, &error);
+            sleep(ACCEPT_PAUSE).await;
         }
     }
-}
 
-impl ClientPermit {
-    /// Serves the client. Errors: those of `work`, or a client with fewer places has displaced it.
-    pub fn during<T>(
-        &self,
-        work: impl Future<Output = io::Result<T>>,
-    ) -> impl Future<Output = io::Result<T>> {
-        // Each layer of futures would otherwise hold its own copy of `work`.
-        self.place.during(Box::pin(work))
-    }
-}
-
-impl Drop for WakeOnDrop {
-    fn drop(&mut self) {
-        self.0.left.notify_one();
+    pub fn warn_of_accept(&self, handle: &Handle, at: SocketAddr, error: &io::Error) {
+        self.accept_warning.log(handle, || {
+            format!("failed to accept clients at {at}: {error}; check the limit on files")
+        });
     }
 }
 

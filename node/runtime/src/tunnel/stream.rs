@@ -110,6 +110,20 @@ impl AsyncWrite for EndStream {
         }
     }
 
+    /// TLS passes each record as a slice. One copy costs less than a system call for each.
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        from: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        if let [only] = from {
+            return self.poll_write(cx, only);
+        }
+
+        let slices: Vec<&[u8]> = from.iter().map(|slice| &**slice).collect();
+        self.poll_write(cx, &slices.concat())
+    }
+
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.end.poll_flush(cx)
     }

@@ -1,15 +1,16 @@
-//! HTTP for the listener, without I/O: routes requests and encodes responses.
+//! HTTP for the listener, without I/O: routes requests and builds responses.
 //!
 //! A web page could read the listener under a name of its own that resolves to this machine (DNS
 //! rebinding). So `Host` must name this machine, and responses have no CORS header.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use httparse::{EMPTY_HEADER, Header, Request, Status};
-use opus_runtime::page::{self, metrics::Format};
+use hyper::{HeaderMap, Method, StatusCode, http::request::Parts};
+use opus_http::metrics::Format;
+use opus_runtime::page;
 
 /// Longest head of a request. Browsers add the cookies of all other programs on localhost.
-pub(super) const HEAD_BYTES_MAX: usize = 32 << 10;
+pub(super) const HEAD_BYTES_MAX: u32 = 32 << 10;
 
 /// Maximum headers of a request.
 const HEADERS_MAX: usize = 64;
@@ -35,9 +36,7 @@ pub(super) enum Resource {
 /// Why a request is refused. The message is the body of the response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
-    #[error(
-        "this is not a complete HTTP/1 request with one Host header; use http://, not https://"
-    )]
+    #[error("the request needs one Host header")]
     Malformed,
     #[error(
         "{0} may not read the metrics of this node; add the address to `metrics_allow` in the \
@@ -48,9 +47,8 @@ pub(super) enum Refusal {
     NotFound,
     #[error("a listener on a network address serves only /metrics; the page needs loopback")]
     OnlyMetrics,
-    /// `head`: the method is HEAD, whose response must have no body.
     #[error("only GET is supported; change settings with: opus-node limit")]
-    Method { head: bool },
+    Method,
     #[error("the Host header does not name this machine; use the IP address of the listener")]
     Host,
     #[error("the request has too many or too long headers; delete the cookies for this address")]
@@ -59,54 +57,48 @@ pub(super) enum Refusal {
     Unavailable(String),
 }
 
-/// Decides on the bytes that a client has sent so far. `None`: the head is incomplete.
-pub(super) fn route(head: &[u8], access: Access) -> Option<Result<Resource, Refusal>> {
-    let mut headers = [EMPTY_HEADER; HEADERS_MAX];
-    let mut request = Request::new(&mut headers);
-    Some(match request.parse(head) {
-        Ok(Status::Complete(_)) => decide(&request, access),
-        Ok(Status::Partial) if head.len() < HEAD_BYTES_MAX => return None,
-        Ok(Status::Partial) | Err(httparse::Error::TooManyHeaders) => Err(Refusal::TooLarge),
-        Err(_) => Err(Refusal::Malformed),
-    })
-}
-
-fn decide(request: &Request<'_, '_>, access: Access) -> Result<Resource, Refusal> {
+pub(super) fn route(request: &Parts, access: Access) -> Result<Resource, Refusal> {
+    let sizes = request
+        .headers
+        .iter()
+        .map(|(name, value)| name.as_str().len() + value.len());
+    if request.headers.len() > HEADERS_MAX || sizes.sum::<usize>() > HEAD_BYTES_MAX as usize {
+        return Err(Refusal::TooLarge);
+    }
     if let Access::Denied(client) = access {
         return Err(Refusal::Denied(client));
     }
-    let [host] = values(request.headers, "host")[..] else {
+    let [host] = values(&request.headers, "host")[..] else {
         return Err(Refusal::Malformed);
     };
-    if !is_valid_host(host, access, request.headers) {
+    if !is_valid_host(host, access, &request.headers) {
         return Err(Refusal::Host);
     }
-    if request.method != Some("GET") {
-        let head = request.method == Some("HEAD");
-        return Err(Refusal::Method { head });
+    if request.method != Method::GET {
+        return Err(Refusal::Method);
     }
-    match request.path.and_then(|path| path.split('?').next()) {
-        Some("/metrics") => {
-            let accept = values(request.headers, "accept").join(",");
+    match request.uri.path() {
+        "/metrics" => {
+            let accept = values(&request.headers, "accept").join(",");
             Ok(Resource::Metrics(Format::accepted(&accept)))
         }
         _ if access != Access::Local => Err(Refusal::OnlyMetrics),
-        Some("/") => Ok(Resource::Page),
+        "/" => Ok(Resource::Page),
         _ => Err(Refusal::NotFound),
     }
 }
 
-/// The values of all headers with this name. A value that is not UTF-8 counts as empty.
-fn values<'a>(headers: &[Header<'a>], name: &str) -> Vec<&'a str> {
-    let named = headers
+/// The values of all headers with this name. A value that is not ASCII counts as empty.
+fn values<'a>(headers: &'a HeaderMap, name: &str) -> Vec<&'a str> {
+    headers
+        .get_all(name)
         .iter()
-        .filter(|it| it.name.eq_ignore_ascii_case(name));
-    let text = |header: &Header<'a>| str::from_utf8(header.value).unwrap_or_default().trim();
-    named.map(text).collect()
+        .map(|value| value.to_str().unwrap_or_default().trim())
+        .collect()
 }
 
 /// Whether `host` is acceptable. Any port is, so that `ssh -L` works.
-fn is_valid_host(host: &str, access: Access, headers: &[Header<'_>]) -> bool {
+fn is_valid_host(host: &str, access: Access, headers: &HeaderMap) -> bool {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
         Some(_) | None => host,
@@ -128,76 +120,70 @@ fn is_valid_host(host: &str, access: Access, headers: &[Header<'_>]) -> bool {
     ip.is_some() || !is_browser
 }
 
-/// A complete response.
-#[derive(Debug)]
-pub(super) struct Response {
-    status: &'static str,
-    content_type: &'static str,
-    body: String,
-}
+pub(super) type Response = hyper::Response<String>;
 
-impl Response {
-    pub(super) const fn ok(content_type: &'static str, body: String) -> Self {
-        Self {
-            status: "200 OK",
-            content_type,
-            body,
-        }
-    }
-
-    /// Status line, headers and body.
-    pub(super) fn encode(&self) -> String {
-        let Self {
-            status,
-            content_type,
-            body,
-        } = self;
-        let (length, policy) = (body.len(), page::policy());
-        format!(
-            "HTTP/1.1 {status}\r\n\
-             content-type: {content_type}\r\n\
-             content-length: {length}\r\n\
-             allow: GET\r\n\
-             cache-control: no-store\r\n\
-             connection: close\r\n\
-             content-security-policy: {policy}\r\n\
-             cross-origin-opener-policy: same-origin\r\n\
-             cross-origin-resource-policy: same-origin\r\n\
-             referrer-policy: no-referrer\r\n\
-             x-content-type-options: nosniff\r\n\
-             x-frame-options: DENY\r\n\r\n{body}"
-        )
-    }
+pub(super) fn response(content_type: &'static str, body: String) -> Response {
+    hyper::Response::builder()
+        .header("content-type", content_type)
+        .header("allow", "GET")
+        .header("cache-control", "no-store")
+        .header("content-security-policy", page::policy())
+        .header("cross-origin-opener-policy", "same-origin")
+        .header("cross-origin-resource-policy", "same-origin")
+        .header("referrer-policy", "no-referrer")
+        .header("x-content-type-options", "nosniff")
+        .header("x-frame-options", "DENY")
+        .body(body)
+        .expect("the headers are constant")
 }
 
 impl From<Refusal> for Response {
     fn from(refusal: Refusal) -> Self {
         let status = match refusal {
-            Refusal::Malformed => "400 Bad Request",
-            Refusal::Denied(_) => "403 Forbidden",
-            Refusal::NotFound | Refusal::OnlyMetrics => "404 Not Found",
-            Refusal::Method { .. } => "405 Method Not Allowed",
-            Refusal::Host => "421 Misdirected Request",
-            Refusal::TooLarge => "431 Request Header Fields Too Large",
-            Refusal::Unavailable(_) => "503 Service Unavailable",
+            Refusal::Malformed => StatusCode::BAD_REQUEST,
+            Refusal::Denied(_) => StatusCode::FORBIDDEN,
+            Refusal::NotFound | Refusal::OnlyMetrics => StatusCode::NOT_FOUND,
+            Refusal::Method => StatusCode::METHOD_NOT_ALLOWED,
+            Refusal::Host => StatusCode::MISDIRECTED_REQUEST,
+            Refusal::TooLarge => StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
+            Refusal::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
         };
-        let has_body = refusal != Refusal::Method { head: true };
-        let body = has_body.then(|| format!("{status}: {refusal}\n"));
-        Self {
-            status,
-            content_type: "text/plain; charset=utf-8",
-            body: body.unwrap_or_default(),
-        }
+
+        let mut response = response(
+            "text/plain; charset=utf-8",
+            format!("{status}: {refusal}\n"),
+        );
+        *response.status_mut() = status;
+        response
     }
+}
+
+/// Routes a head as hyper would parse it. `None`: hyper refuses it, or waits for more.
+#[cfg(any(test, feature = "testing"))]
+fn route_bytes(head: &[u8], access: Access) -> Option<Result<Resource, Refusal>> {
+    let mut headers = [httparse::EMPTY_HEADER; 100];
+    let mut parsed = httparse::Request::new(&mut headers);
+    parsed
+        .parse(head)
+        .ok()
+        .filter(httparse::Status::is_complete)?;
+
+    let mut request = hyper::Request::builder()
+        .method(parsed.method?)
+        .uri(parsed.path?);
+    for header in parsed.headers {
+        request = request.header(header.name, header.value);
+    }
+    Some(route(&request.body(()).ok()?.into_parts().0, access))
 }
 
 /// The fuzz target: a network listener never serves the page, and a denied client gets nothing.
 #[cfg(any(test, feature = "testing"))]
 pub(crate) fn fuzz_request(head: &[u8]) -> bool {
-    assert_ne!(route(head, Access::Scraper), Some(Ok(Resource::Page)));
-    let denied = route(head, Access::Denied(Ipv4Addr::LOCALHOST.into()));
+    assert_ne!(route_bytes(head, Access::Scraper), Some(Ok(Resource::Page)));
+    let denied = route_bytes(head, Access::Denied(Ipv4Addr::LOCALHOST.into()));
     assert!(denied.is_none_or(|it| it.is_err()));
-    route(head, Access::Local).is_some_and(|it| it.is_ok())
+    route_bytes(head, Access::Local).is_some_and(|it| it.is_ok())
 }
 
 #[cfg(test)]
@@ -209,7 +195,7 @@ mod tests {
     /// `rest`: the value of `Host`, and any further headers.
     fn routed(line: &str, rest: &str, access: Access) -> Result<Resource, Refusal> {
         let head = format!("{line} HTTP/1.1\r\nHost: {rest}\r\n\r\n");
-        route(head.as_bytes(), access).unwrap()
+        route_bytes(head.as_bytes(), access).unwrap()
     }
 
     #[test]
@@ -234,9 +220,8 @@ mod tests {
         let of = |line| routed(line, "localhost", Access::Local);
         assert_eq!(of("GET /metrics?x=1"), METRICS);
         assert_eq!(of("GET /../identity"), Err(Refusal::NotFound));
-        assert_eq!(of("POST /"), Err(Refusal::Method { head: false }));
-        let to_head = Response::from(of("HEAD /").unwrap_err()).encode();
-        assert!(to_head.starts_with("HTTP/1.1 405 ") && to_head.ends_with("\r\n\r\n"));
+        assert_eq!(of("POST /"), Err(Refusal::Method));
+        assert_eq!(Response::from(of("HEAD /").unwrap_err()).status(), 405);
     }
 
     #[test]
@@ -256,7 +241,7 @@ mod tests {
 
     #[test]
     fn refuses_malformed_and_oversized_requests() {
-        let of = |head: &str| route(head.as_bytes(), Access::Local);
+        let of = |head: &str| route_bytes(head.as_bytes(), Access::Local);
         assert_eq!(of("GET / HTTP/1.1\r\nHost: localhost\r\n"), None);
         for head in [
             "\x16\x03\x01",
@@ -265,13 +250,16 @@ mod tests {
             "GET /metrics HTTP/2\r\nHost: localhost\r\n\r\n",
             "GET /metrics HTTP/1.1\r\nHost: localhost\r\nHost: evil\r\n\r\n",
         ] {
-            assert_eq!(of(head), Some(Err(Refusal::Malformed)), "{head:?}");
+            assert!(
+                of(head).is_none_or(|route| route == Err(Refusal::Malformed)),
+                "{head:?}"
+            );
         }
         for headers in [
             "a: b\r\n".repeat(HEADERS_MAX + 1),
-            "a".repeat(HEAD_BYTES_MAX),
+            format!("a: {}\r\n", "a".repeat(HEAD_BYTES_MAX as usize)),
         ] {
-            let head = format!("GET / HTTP/1.1\r\n{headers}");
+            let head = format!("GET / HTTP/1.1\r\n{headers}\r\n");
             assert_eq!(of(&head), Some(Err(Refusal::TooLarge)));
         }
     }

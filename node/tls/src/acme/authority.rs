@@ -16,11 +16,11 @@ use instant_acme::{
 };
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use sha2::{Digest as _, Sha256};
-use tokio::time::timeout;
+use tokio::{sync::watch, time::timeout};
 use tokio_rustls::rustls::{ServerConfig, pki_types::PrivateKeyDer, sign::CertifiedKey};
 
 use super::{AcmeOptions, backoff::OrderFailure, http::AuthorityClient};
-use crate::{ACME_PROTOCOL, cache::KeyFile, provider, server_config};
+use crate::{ACME_PROTOCOL, Validation, cache::KeyFile, provider, server_config};
 
 /// Polls for a validation or a certificate, unless the authority names an interval.
 const POLLING: RetryPolicy = RetryPolicy::new()
@@ -89,12 +89,12 @@ impl Authority {
         self.client.take_requested_pause()
     }
 
-    /// Returns a new key and its chain in PEM. `present` gets the handshake for the validation.
+    /// Returns a new key and its chain in PEM. `validation` gets the challenge.
     pub(super) async fn order(
         &self,
         host: &str,
         replaced: Option<CertificateIdentifier<'static>>,
-        present: impl Fn(ServerConfig),
+        validation: &watch::Sender<Validation>,
     ) -> Result<String, OrderFailure> {
         let steps = async {
             let account = self.account().await?;
@@ -103,7 +103,8 @@ impl Authority {
             }
 
             let mut order = place_order(&account, host, replaced).await?;
-            validate(&mut order, host, present).await?;
+            validate(&mut order, validation).await?;
+            validation.send_modify(|validation| validation.own = None);
             let key = order.finalize().await?;
             let chain = order.poll_certificate(&POLLING).await?;
             Ok(format!("{key}\n{chain}"))
@@ -171,8 +172,7 @@ async fn place_order(
 /// Requests the validation once, and then polls (RFC 8555, 7.5.1).
 async fn validate(
     order: &mut Order,
-    host: &str,
-    present: impl Fn(ServerConfig),
+    validation: &watch::Sender<Validation>,
 ) -> Result<(), OrderFailure> {
     let mut authorizations = order.authorizations();
     if let Some(mut authorization) = authorizations.next().await.transpose()?
@@ -180,10 +180,20 @@ async fn validate(
     {
         let challenge = authorization.challenge(ChallengeType::TlsAlpn01);
         let mut challenge = challenge.ok_or(Error::Unsupported("tls-alpn-01"))?;
-        present(
-            challenge_config(host, challenge.key_authorization().digest().as_ref())
-                .ok_or(Error::Crypto)?,
-        );
+        let own = challenge
+            .key_authorization()
+            .digest()
+            .as_ref()
+            .try_into()
+            .ok();
+        validation.send_modify(|validation| validation.own = own);
+
+        let is_presented = |validation: &Validation| {
+            validation
+                .shared
+                .is_none_or(|shared| shared.is_everywhere && shared.presented == own)
+        };
+        drop(validation.subscribe().wait_for(is_presented).await);
         challenge.set_ready().await?;
     }
 
@@ -209,7 +219,7 @@ async fn validate(
     ))
 }
 
-fn challenge_config(host: &str, digest: &[u8]) -> Option<ServerConfig> {
+pub(crate) fn challenge_config(host: &str, digest: &[u8]) -> Option<ServerConfig> {
     let key = KeyPair::generate().ok()?;
     let mut params = CertificateParams::new([host.to_owned()]).ok()?;
     params.custom_extensions = vec![CustomExtension::new_acme_identifier(digest)];

@@ -27,7 +27,8 @@ use super::{
     limits,
     peers::{self, MeshConfig},
     protocols::{
-        DIRECT_PROTOCOL, SURVEY_PROTOCOL, TUNNEL_PROTOCOL, TUNNEL_PROTOCOL_2, TUNNEL_PROTOCOL_3,
+        DIRECT_PROTOCOL, GATEWAY_PROTOCOL, SURVEY_PROTOCOL, TUNNEL_PROTOCOL, TUNNEL_PROTOCOL_2,
+        TUNNEL_PROTOCOL_3,
     },
     transport::Guard,
     twins,
@@ -136,6 +137,8 @@ pub struct Opus {
     pub direct: streams::Behaviour,
     /// Requests for the tree of an overlay.
     pub survey: streams::Behaviour,
+    /// The states of gateways that serve the same names.
+    pub gateways: streams::Behaviour,
 }
 
 /// Reachability tests for other nodes. A failing one takes a pending dial for ten seconds.
@@ -149,6 +152,8 @@ const DICAST_LINGER: Duration = Duration::from_secs(7);
 const SESSION_SUBSTREAMS: u32 = 50;
 /// Substreams of surveys: one for each overlay.
 const SURVEY_SUBSTREAMS: u32 = 64;
+/// Substreams of gateways: one for each report, with room for those that a pause has delayed.
+const GATEWAY_SUBSTREAMS: u32 = 64;
 
 /// Which of libp2p's protocols run, and the limits.
 #[derive(Clone, Debug)]
@@ -361,6 +366,8 @@ impl Behaviour {
             tunnels_3: streams::Behaviour::new(TUNNEL_PROTOCOL_3, local)
                 .with_substreams(SESSION_SUBSTREAMS),
             direct: streams::Behaviour::new(DIRECT_PROTOCOL, local),
+            gateways: streams::Behaviour::new(GATEWAY_PROTOCOL, local)
+                .with_substreams(GATEWAY_SUBSTREAMS),
             survey: streams::Behaviour::new(SURVEY_PROTOCOL, local)
                 .with_substreams(SURVEY_SUBSTREAMS)
                 .passive(),

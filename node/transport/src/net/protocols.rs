@@ -14,3 +14,6 @@ pub const DIRECT_PROTOCOL: &str = "/opus/direct/1";
 
 /// Requests for the tree of an overlay.
 pub const SURVEY_PROTOCOL: &str = "/opus/survey/1";
+
+/// The states of gateways that serve the same names.
+pub const GATEWAY_PROTOCOL: &str = "/opus/gateway/1";

@@ -1,8 +1,7 @@
-//! The decisions of a site: which file, which bytes of it, and in which form (RFC 9110).
+//! The decisions of a site: which path, which bytes, and in which form (RFC 9110).
 
-use std::ops::Range;
+use std::{borrow::Cow, ops::Range};
 
-use opus_fetch::manifest::{ListedFile, Manifest};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 /// Characters to escape in a redirect. They include `\`, which browsers read as `/`.
@@ -12,43 +11,37 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'_');
 
-pub(super) enum Resolved<'a> {
-    File(&'a ListedFile),
-    /// A folder without its final slash; holds the right path.
-    Redirect(String),
-    Missing,
-    /// The path leaves the site.
-    Invalid,
-}
+/// Decodes a path, and removes its leading slash and its empty and dot segments. `None`: it leaves
+/// the root.
+pub(super) fn normal_path(encoded: &str) -> Option<Cow<'_, str>> {
+    let is_plain = !encoded
+        .as_bytes()
+        .windows(2)
+        .any(|pair| matches!(pair, b"//" | b"/." | [b'%', _]));
+    if is_plain {
+        return encoded.strip_prefix('/').map(Cow::Borrowed);
+    }
 
-pub(super) fn resolve<'a>(manifest: &'a Manifest, encoded: &str) -> Resolved<'a> {
     let decoded = percent_decode_str(encoded).decode_utf8_lossy();
     let mut segments = Vec::new();
     for segment in decoded.split('/') {
         match segment {
-            ".." if segments.is_empty() => return Resolved::Invalid,
-            ".." => segments.truncate(segments.len() - 1),
+            ".." => segments.truncate(segments.len().checked_sub(1)?),
             "" | "." => {}
             name => segments.push(name),
         }
     }
-    let path = segments.join("/");
-    let with_suffix = |suffix| manifest.file([&*path, suffix].concat().trim_start_matches('/'));
-    let index = || with_suffix("/index.html").or_else(|| with_suffix("/index.htm"));
-    let found = if matches!(decoded.rsplit('/').next(), Some("" | "." | "..")) {
-        index()
-    } else {
-        manifest.file(&path).or_else(|| with_suffix(".html"))
-    };
-    if found.is_none() && index().is_some() {
-        return Resolved::Redirect(format!("/{}/", utf8_percent_encode(&path, ESCAPED)));
+    if matches!(decoded.rsplit('/').next(), Some("" | "." | "..")) {
+        segments.push("");
     }
-    let found = found.or_else(|| {
-        manifest
-            .file("index.html")
-            .filter(|_| manifest.index.is_spa)
-    });
-    found.map_or(Resolved::Missing, Resolved::File)
+    Some(segments.join("/").into())
+}
+
+/// The target for a folder that was requested without its final slash.
+pub(super) fn folder_location(path: &str, query: Option<&str>) -> String {
+    let mut location = format!("/{}/", utf8_percent_encode(path, ESCAPED));
+    location.extend(query.into_iter().flat_map(|query| ["?", query]));
+    location
 }
 
 /// The bytes that a `Range` header selects; empty if it is unsatisfiable. `None`: the header is
@@ -69,15 +62,10 @@ pub(super) fn lists_tag(header: &str, tag: &str) -> bool {
     header == "*" || header.contains(tag)
 }
 
-pub(super) fn accepts_gzip(header: &str) -> bool {
+pub(super) fn accepts(header: &str, wanted: &str) -> bool {
     header.split(',').any(|item| {
         let (coding, weight) = item.split_once(';').unwrap_or((item, "q=1"));
         let weight = weight.trim().trim_start_matches("q=").parse::<f32>();
-        coding.trim().eq_ignore_ascii_case("gzip") && weight.is_ok_and(|weight| weight > 0.0)
+        coding.trim().eq_ignore_ascii_case(wanted) && weight.is_ok_and(|weight| weight > 0.0)
     })
-}
-
-pub(super) fn is_compressible(media_type: &str) -> bool {
-    let endings = ["json", "xml", "javascript", "wasm", "ttf", "sfnt", "icon"];
-    media_type.starts_with("text/") || endings.iter().any(|it| media_type.ends_with(it))
 }

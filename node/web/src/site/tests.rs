@@ -1,15 +1,40 @@
 //! Requests to a site's replica on a real socket.
 
-use std::{fs, io::Read as _, net::SocketAddr};
+use std::{fs, io::Read as _, net::SocketAddr, sync::Arc};
 
-use opus_content::{Package, PieceDir};
+use hyper::{Request, Response, StatusCode};
+use opus_content::{Package, PackageOptions, PieceDir};
 use opus_fetch::Digest;
+use opus_places::Admission;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
 };
 
-use crate::{WebReplica, serve_site};
+use crate::*;
+
+const REDIRECTS: &str = "/old/* /a?from=:splat 302\n/app/* /a.html 200\n/gone /a 410\n";
+const HEADERS: &str = "/a\nX-A: 1\n/a*\nX-A: 2\nCache-Control: max-age=9\n/empty\n! ETag\n";
+
+struct StoredSite {
+    release: Arc<SiteRelease>,
+    cache: Cache,
+    disk: DiskPieces,
+}
+
+impl Handler for StoredSite {
+    async fn handle(&self, request: Request<DrainedBody>) -> Response<Body> {
+        let (request, _) = request.into_parts();
+        let response = match request.uri.path().strip_prefix(PIECE_PATH) {
+            Some(digest) => {
+                respond_with_piece(digest.parse().unwrap(), &self.cache, &self.disk).await
+            }
+            None => respond(&request, false, &self.release, &self.cache, &self.disk).await,
+        };
+        response
+            .unwrap_or_else(|_| plain(StatusCode::SERVICE_UNAVAILABLE, "the file is unavailable"))
+    }
+}
 
 /// Text of three pieces.
 fn large() -> Vec<u8> {
@@ -30,29 +55,49 @@ async fn start(is_spa: bool) -> SocketAddr {
         "a.html",
         "a.mjs",
         "bad",
+        "ü b/404.html",
+        "e\u{301}.txt",
+        "b.cjs",
+        "b.cjs.br",
+        "b-1f3c9b2e.js",
     ] {
         fs::write(www.join(path), path).unwrap();
     }
-    fs::write(www.join("empty"), "").unwrap();
+    for (path, text) in [
+        ("empty", ""),
+        ("_redirects", REDIRECTS),
+        ("_headers", HEADERS),
+        ("latin.html", "<meta charset=latin1>"),
+    ] {
+        fs::write(www.join(path), text).unwrap();
+    }
     fs::write(www.join("large.txt"), large()).unwrap();
     fs::write(www.join("small.txt"), &large()[..999]).unwrap();
     let dir = PieceDir::new(temp.path().join("pieces"));
-    let package = Package::read(&www, is_spa, Vec::new()).unwrap();
+    let package = Package::read(
+        &www,
+        PackageOptions {
+            is_spa,
+            ..PackageOptions::default()
+        },
+    )
+    .unwrap();
     let manifest = dir.import(&package).unwrap();
     fs::write(dir.path_of(&Digest::of(b"bad")), "BAD").unwrap();
-    let replica = WebReplica {
-        listener: TcpListener::bind("127.0.0.1:0").await.unwrap(),
-        dir,
-        manifest,
-        app: "site.owner".into(),
-        node: "peer".into(),
-        client: None,
+
+    let (cache, disk) = (Cache::for_site(), DiskPieces(dir.into()));
+    let site = StoredSite {
+        release: cache.release(&disk, manifest).await.unwrap(),
+        cache,
+        disk,
     };
-    let address = replica.listener.local_addr().unwrap();
-    tokio::spawn(serve_site(replica, async move {
+    let server = ReplicaServer::new(site, "peer", Admission::default(), 9).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
         let _temp = temp;
-        std::future::pending::<()>().await;
-    }));
+        server.listen(&listener).await;
+    });
     address
 }
 
@@ -91,7 +136,20 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("GET /a|Range: bytes=6-", "416", "bytes */6", "416 Range Not Satisfiable\n"),
     ("GET /a|Range: bytes=0-1,3-4", "200", "", "a.html"),
     ("GET /large.txt|Range: bytes=524286-524291|Accept-Encoding: gzip", "206", "Vary", "187381"),
-    ("GET /.opus/piece/00", "404", "Opus-Manifest", "no such piece\n"),
+    ("GET /a/", "200", "X-A: 1, 2\r", "a.html"),
+    ("GET /a.mjs", "200", "Cache-Control: max-age=9\r", "a.mjs"),
+    ("GET /absent.js", "404", "Cache-Control: no-cache\r", "404.html"),
+    ("GET /%C3%BC%20b/x/y", "404", "", "ü b/404.html"),
+    ("GET /u%CC%88%20b/", "200", "", "ü b/index.html"),
+    ("GET /%C3%A9.txt", "200", "", "e\u{301}.txt"),
+    ("GET /latin", "200", "text/html\r", "<meta charset=latin1>"),
+    ("GET /b.cjs|Accept-Encoding: gzip, br", "200", "text/javascript", "b.cjs.br"),
+    ("GET /b-1f3c9b2e.js", "200", "immutable", "b-1f3c9b2e.js"),
+    ("GET /old/%0D%0Ax", "302", "Location: /a?from=%0D%0Ax\r", ""),
+    ("GET /app/inbox?q", "200", "text/html", "a.html"),
+    ("GET /gone|If-None-Match: TAG", "410", "", "a.html"),
+    ("GET /_headers", "404", "", "404.html"),
+    ("GET /%2F_redirects", "404", "", "404.html"),
 ];
 
 #[tokio::test]
@@ -109,6 +167,15 @@ async fn answers_like_a_common_web_server() {
     assert_eq!(send(site, &piece).await.1, b"a.mjs");
     let spa = start(true).await;
     assert_eq!(send(spa, "GET /any/route").await.1, b"index.html");
+    for asset in [
+        "GET /x.js",
+        "GET /x.css",
+        "GET /x.png",
+        "GET /x|Sec-Fetch-Dest: script",
+    ] {
+        assert_eq!(send(spa, asset).await.1, b"404.html", "{asset}");
+    }
+    assert!(!send(site, "GET /empty").await.0.contains("Etag"));
 }
 
 #[tokio::test]
@@ -122,11 +189,24 @@ async fn response_survives_an_unread_upload() {
 async fn compressed_pieces_join_into_one_gzip_member() {
     let site = start(false).await;
     for (name, size) in [("large", 600_000), ("small", 999)] {
-        let (_, body) = send(site, &format!("GET /{name}.txt|Accept-Encoding: br, gzip")).await;
+        let (_, body) = send(site, &format!("GET /{name}.txt|Accept-Encoding: gzip")).await;
         let mut text = Vec::new();
         flate2::read::GzDecoder::new(&*body)
             .read_to_end(&mut text)
             .unwrap();
         assert!(text == large()[..size] && body.len() < size / 2);
     }
+}
+
+#[tokio::test]
+async fn large_file_is_the_same_from_cache_disk_and_brotli() {
+    let site = start(false).await;
+    for _ in 0..2 {
+        assert!(send(site, "GET /large.txt").await.1 == large());
+    }
+
+    let (head, body) = send(site, "GET /large.txt|Accept-Encoding: gzip, br").await;
+    let mut text = Vec::new();
+    brotli::BrotliDecompress(&mut &*body, &mut text).unwrap();
+    assert!(text == large() && head.contains("Content-Encoding: br"));
 }

@@ -52,6 +52,10 @@ pub const TARGETS: &[Target] = &[
     ),
     ("spread_wire", codec::message::<opus_fetch::Message>),
     ("fetch_wire", codec::message::<opus_fetch::compat::Message>),
+    (
+        "gateway_wire",
+        codec::message::<opus_site::gateways::GatewayReport>,
+    ),
     ("help_wire", codec::message::<opus_site::help::Message>),
     ("ipc_frames", ipc::frames),
     ("ipc_payloads", ipc::payloads),

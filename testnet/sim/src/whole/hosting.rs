@@ -155,6 +155,7 @@ impl HostedSite {
             current: release,
             previous: None,
             interim: Vec::new(),
+            options: Vec::new(),
             copies: self.plan.copies,
             node: PeerName(id_of(self.plan.origin)),
             hosts: Vec::new(),
@@ -179,7 +180,10 @@ impl HostedSite {
             att,
             app: network.site_name(),
             role: Role::Peer,
-            options: AttachOptions::default(),
+            options: AttachOptions {
+                holder: true,
+                ..AttachOptions::default()
+            },
         };
         network.command(node, attach);
     }

@@ -1,12 +1,12 @@
 //! Limits on the number of connections, in total and per address block.
 
 use std::{
-    collections::BTreeMap,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
 use opus_keys::sys::raise_file_limit;
+use opus_places::{Admission, Claimant};
 
 use crate::peers::Reach;
 
@@ -20,30 +20,16 @@ const FILES_RESERVED: u64 = 128;
 
 /// The open connections of a listener.
 #[derive(Debug)]
-pub(crate) struct Admission {
-    total_max: usize,
+pub(crate) struct ViewerLimits {
+    pub(super) total_max: usize,
     /// The limit that the volunteer has set.
     per_block_max: Option<usize>,
     is_behind_proxy: bool,
-    counts: Mutex<Counts>,
+    pub(super) admission: Admission,
+    refused: AtomicU64,
 }
 
-#[derive(Debug, Default)]
-struct Counts {
-    open: usize,
-    refused: u64,
-    /// Blocks with open connections.
-    blocks: BTreeMap<IpAddr, usize>,
-}
-
-/// Counts a connection until it is dropped.
-#[derive(Debug)]
-pub(super) struct Admitted {
-    admission: Arc<Admission>,
-    block: Option<IpAddr>,
-}
-
-impl Admission {
+impl ViewerLimits {
     /// Raises the process's limit on open files, and derives the total from it.
     ///
     /// Behind a proxy, local addresses have no limit per block. The default limit also exempts
@@ -55,65 +41,49 @@ impl Admission {
             total_max: usize::try_from(total).unwrap_or(usize::MAX),
             per_block_max,
             is_behind_proxy,
-            counts: Mutex::default(),
+            admission: Admission::default(),
+            refused: 0.into(),
         }
     }
 
-    /// Counts a new connection, or returns `None` if it exceeds a limit.
-    pub(super) fn admit(self: &Arc<Self>, ip: IpAddr) -> Option<Admitted> {
+    /// Returns the block of a new connection, or `None` if it exceeds a limit.
+    pub(super) fn check(&self, ip: IpAddr) -> Option<Claimant> {
         let is_proxy = self.is_behind_proxy && Reach::of(ip).is_some_and(|it| it < Reach::Internet);
         let is_localhost = ip.to_canonical() == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST;
         let is_exempt = is_proxy || is_localhost && self.per_block_max.is_none();
-        let block = (!is_exempt).then(|| block_of(ip));
+        let block = Claimant::visitor(if is_exempt {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            block_of(ip)
+        });
         let per_block_max = self
             .per_block_max
             .unwrap_or(PER_BLOCK.min(self.total_max - self.total_max / 8));
-        let mut counts = self.counts();
-        let in_block = block.and_then(|block| counts.blocks.get(&block));
-        if counts.open >= self.total_max || in_block.is_some_and(|&n| n >= per_block_max) {
-            counts.refused += 1;
-            if counts.refused.is_power_of_two() {
+
+        let is_block_full = !is_exempt && self.admission.places().count_of(block) >= per_block_max;
+        if self.open() >= self.total_max || is_block_full {
+            let refused = self.refused.fetch_add(1, Relaxed) + 1;
+            if refused.is_power_of_two() {
                 tracing::warn!(
-                    refused = counts.refused,
-                    open = counts.open,
+                    refused,
+                    open = self.open(),
                     open_max = self.total_max,
                     "refusing connections; raise `ulimit -n` or --connections-per-block"
                 );
             }
             return None;
         }
-        counts.open += 1;
-        if let Some(block) = block {
-            *counts.blocks.entry(block).or_default() += 1;
-        }
-        let admission = Arc::clone(self);
-        Some(Admitted { admission, block })
+        Some(block)
     }
 
     /// Number of open connections.
     pub(crate) fn open(&self) -> usize {
-        self.counts().open
+        self.admission.places().count()
     }
 
     /// Number of connections refused so far.
     pub(crate) fn refused(&self) -> u64 {
-        self.counts().refused
-    }
-
-    fn counts(&self) -> MutexGuard<'_, Counts> {
-        self.counts.lock().expect("no holder of this lock panics")
-    }
-}
-
-impl Drop for Admitted {
-    fn drop(&mut self) {
-        let mut counts = self.admission.counts();
-        counts.open -= 1;
-        if let Some(block) = self.block
-            && let Some(open @ 2..) = counts.blocks.remove(&block)
-        {
-            counts.blocks.insert(block, open - 1);
-        }
+        self.refused.load(Relaxed)
     }
 }
 
@@ -129,13 +99,15 @@ pub(crate) fn block_of(ip: IpAddr) -> IpAddr {
 mod tests {
     use super::*;
 
-    fn admit(admission: &Arc<Admission>, ip: &str) -> Option<Admitted> {
-        admission.admit(ip.parse().unwrap())
+    fn admit(limits: &ViewerLimits, ip: &str) -> Option<opus_places::ClientPermit> {
+        limits
+            .admission
+            .try_admit(limits.check(ip.parse().unwrap())?, limits.total_max)
     }
 
     #[test]
     fn full_block_admits_again_after_a_close() {
-        let admission = Arc::new(Admission::new(Some(2), false));
+        let admission = ViewerLimits::new(Some(2), false);
         let first = admit(&admission, "192.0.2.1").unwrap();
         let second = admit(&admission, "::ffff:192.0.2.2").unwrap();
         assert!(admit(&admission, "192.0.2.3").is_none());
@@ -143,7 +115,6 @@ mod tests {
         drop(first);
         assert!(admit(&admission, "192.0.2.3").is_some());
         drop(second);
-        assert!(admission.counts().blocks.is_empty());
         assert_eq!((admission.open(), admission.refused()), (0, 1));
     }
 
@@ -157,9 +128,8 @@ mod tests {
             ("10.0.0.1", None, false, PER_BLOCK),
             ("2001:db8::1", Some(1), true, 1),
         ] {
-            let mut admission = Admission::new(limit, is_behind_proxy);
+            let mut admission = ViewerLimits::new(limit, is_behind_proxy);
             admission.total_max = 600;
-            let admission = Arc::new(admission);
             let open: Vec<_> = (0..700).filter_map(|_| admit(&admission, ip)).collect();
             assert_eq!(open.len(), expected, "{ip}");
         }
@@ -167,9 +137,8 @@ mod tests {
 
     #[test]
     fn one_block_leaves_room_within_a_low_total() {
-        let mut admission = Admission::new(None, false);
+        let mut admission = ViewerLimits::new(None, false);
         admission.total_max = 128;
-        let admission = Arc::new(admission);
         let _greedy: Vec<_> = (0..200)
             .filter_map(|_| admit(&admission, "192.0.2.1"))
             .collect();

@@ -1,29 +1,42 @@
-//! An HTTP/1.1 server with limits on connections, time and upload, and optionally with TLS.
+//! A port with limits on connections, time and upload, and optionally with TLS.
 
 use std::{borrow::Borrow, convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration};
 
-use hyper::{Method, server::conn::http1, service::service_fn};
-use hyper_util::rt::TokioIo;
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::{Method, Version};
+use opus_http::{Arrival, Dialect, Port, Responder, Terms};
 use opus_tls::Certificate;
 use socket2::{Domain, Type};
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpListener,
-    task::JoinSet,
+    net::{TcpListener, TcpStream},
+    time::timeout,
 };
 use tokio_rustls::{LazyConfigAcceptor, rustls::server::Acceptor};
+use tokio_util::sync::CancellationToken;
 
-use super::{admission::Admission, reply, socket::Socket, uplink::UploadLimit};
+use super::{
+    admission::ViewerLimits,
+    reply,
+    socket::Socket,
+    uplink::{Lane, UploadLimit},
+};
 pub(crate) use super::{reply::Response, socket::Caller};
 
-/// Maximum size of a request's headers, bytes.
-const HEADERS_MAX: usize = 32 * 1024;
+const TERMS: Terms = Terms {
+    dialect: Dialect::Http1,
+    head_bytes: 32 << 10,
+    head: Duration::from_secs(5),
+    idle: Duration::from_secs(30),
+    stall: Duration::from_secs(30),
+    // A handler may wait for a segment.
+    quiet: Some(Duration::from_secs(60)),
+    tick: Duration::from_secs(1),
+};
 /// Connections that the kernel queues. A failed relay's viewers all arrive at once.
 const BACKLOG: i32 = 4_096;
 /// Unsent bytes that the kernel holds for a slow client.
 const UNSENT_MAX: u32 = 512 * 1024;
-/// Pause after a failed `accept`, which usually lacks a file descriptor.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// A request whose body is never read.
 pub(crate) type Request = hyper::Request<hyper::body::Incoming>;
@@ -39,7 +52,7 @@ pub(crate) trait Handler: Send + Sync + 'static {
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
     /// The connection limits.
-    pub(crate) admission: Arc<Admission>,
+    pub(crate) limits: Arc<ViewerLimits>,
     /// The upload limit.
     pub(crate) uplink: Arc<UploadLimit>,
     /// With certificates, the port accepts both HTTPS and plain HTTP. Relays use the latter.
@@ -49,7 +62,7 @@ pub(crate) struct Options {
 impl Default for Options {
     fn default() -> Self {
         Self {
-            admission: Arc::new(Admission::new(None, false)),
+            limits: Arc::new(ViewerLimits::new(None, false)),
             uplink: Arc::new(UploadLimit::new(u64::MAX)),
             tls: None,
         }
@@ -78,93 +91,114 @@ pub(crate) async fn serve<H: Handler>(
     handler: Arc<H>,
     options: Options,
 ) -> Infallible {
-    let mut connections = JoinSet::new();
-    loop {
-        let accepted = tokio::select! {
-            accepted = listener.borrow().accept() => accepted,
-            Some(_) = connections.join_next() => continue,
-        };
-        let (stream, from) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::debug!(%error, "failed to accept a connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-                continue;
-            }
-        };
+    let closed = CancellationToken::new();
+    let _closer = closed.clone().drop_guard();
+    opus_http::listen(
+        listener.borrow(),
+        Arc::new(ViewerPort {
+            handler,
+            options,
+            closed,
+        }),
+    )
+    .await
+}
+
+struct ViewerPort<H> {
+    handler: Arc<H>,
+    options: Options,
+    closed: CancellationToken,
+}
+
+struct ViewerConnection<H> {
+    handler: Arc<H>,
+    caller: Arc<Caller>,
+}
+
+impl<H: Handler> Port for ViewerPort<H> {
+    fn admission(&self) -> &opus_places::Admission {
+        &self.options.limits.admission
+    }
+
+    fn limit(&self) -> usize {
+        self.options.limits.total_max
+    }
+
+    fn arrival(&self, _: &TcpStream, from: SocketAddr) -> Arrival {
         // Closing at once lets a player try the next relay without a timeout.
-        let Some(admitted) = options.admission.admit(from.ip()) else {
-            continue;
-        };
-        if !from.ip().to_canonical().is_loopback() {
+        self.options
+            .limits
+            .check(from.ip())
+            .map_or(Arrival::Refused, Arrival::Queued)
+    }
+
+    async fn serve(self: Arc<Self>, stream: TcpStream, from: SocketAddr) -> io::Result<()> {
+        if !from.ip().is_loopback() {
             crate::sys::prefer_bbr(&stream);
         }
 
-        let caller = Arc::new(Caller::new(from.ip().to_canonical()));
-        let socket = Socket::new(stream, Arc::clone(&caller), Arc::clone(&options.uplink));
-        let (handler, tls) = (Arc::clone(&handler), options.tls.clone());
-        connections.spawn(async move {
-            tokio::select! {
-                biased;
-                result = connect(socket, &*handler, &caller, tls) => if let Err(error) = result {
-                    tracing::trace!(%error, "connection failed");
-                },
-                () = caller.expired() => {}
-            }
-            drop(admitted);
+        let caller = Arc::new(Caller::new(from.ip()));
+        let socket = Socket::new(
+            stream,
+            Arc::clone(&caller),
+            Arc::clone(&self.options.uplink),
+        );
+        let connection = Arc::new(ViewerConnection {
+            handler: Arc::clone(&self.handler),
+            caller,
         });
-    }
-}
-
-async fn connect(
-    mut socket: Socket,
-    handler: &impl Handler,
-    caller: &Caller,
-    tls: Option<Certificate>,
-) -> io::Result<()> {
-    match tls {
-        // The box keeps the state of TLS out of plain connections.
-        Some(tls) if socket.peek().await? == opus_tls::HANDSHAKE => {
-            Box::pin(answer_tls(socket, handler, caller, tls)).await
+        tokio::select! {
+            biased;
+            result = connection.serve(socket, self.options.tls.as_ref()) => result,
+            () = self.closed.cancelled() => Ok(()),
         }
-        _ => answer(socket, handler, caller).await,
     }
 }
 
-async fn answer_tls(
-    socket: Socket,
-    handler: &impl Handler,
-    caller: &Caller,
-    tls: Certificate,
-) -> io::Result<()> {
-    let start = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
-    match tls.accept(start).await? {
-        Some(stream) => answer(stream, handler, caller).await,
-        None => Ok(()),
+impl<H: Handler> ViewerConnection<H> {
+    async fn serve(
+        self: Arc<Self>,
+        mut socket: Socket,
+        tls: Option<&Certificate>,
+    ) -> io::Result<()> {
+        match tls {
+            // The box keeps the state of TLS out of plain connections.
+            Some(tls) if timeout(TERMS.head, socket.peek()).await?? == opus_tls::HANDSHAKE => {
+                Box::pin(self.serve_tls(socket, tls)).await
+            }
+            _ => opus_http::serve(socket, TERMS, self).await,
+        }
+    }
+
+    async fn serve_tls(self: Arc<Self>, socket: Socket, tls: &Certificate) -> io::Result<()> {
+        let handshake = async {
+            tls.accept(LazyConfigAcceptor::new(Acceptor::default(), socket).await?)
+                .await
+        };
+        let terms = Terms {
+            dialect: Dialect::Both,
+            ..TERMS
+        };
+        match timeout(TERMS.head, handshake).await?? {
+            Some(stream) => opus_http::serve(stream, terms, self).await,
+            None => Ok(()),
+        }
     }
 }
 
-async fn answer(
-    io: impl AsyncRead + AsyncWrite + Unpin,
-    handler: &impl Handler,
-    caller: &Caller,
-) -> io::Result<()> {
-    let service = service_fn(|request: Request| async move {
-        caller.on_request();
-        let response = match *request.method() {
-            Method::GET | Method::HEAD => handler.handle(request, caller).await,
+impl<H: Handler> Responder for ViewerConnection<H> {
+    type Body = Full<Bytes>;
+
+    async fn respond(&self, request: Request) -> Response {
+        // With HTTP/2, a playlist would take the segments next to it into its lane.
+        if request.version() < Version::HTTP_2 {
+            self.caller.set_lane(Lane::Control);
+        }
+
+        match *request.method() {
+            Method::GET | Method::HEAD => self.handler.handle(request, &self.caller).await,
             Method::OPTIONS => reply::preflight(),
             _ => reply::wrong_method(),
-        };
-        caller.on_response();
-        Ok::<_, Infallible>(response)
-    });
-    let connection = http1::Builder::new()
-        .header_read_timeout(None)
-        .max_buf_size(HEADERS_MAX)
-        .half_close(true)
-        .title_case_headers(true)
-        .writev(true)
-        .serve_connection(TokioIo::new(io), service);
-    connection.await.map_err(io::Error::other)
+        }
+    }
 }

@@ -91,8 +91,8 @@ impl Rooms {
     fn metrics(&self) -> Response {
         let port = PortTotals {
             sent_bytes: self.options.uplink.sent(),
-            connections: self.options.admission.open(),
-            refused: self.options.admission.refused(),
+            connections: self.options.limits.open(),
+            refused: self.options.limits.refused(),
         };
         let rooms = self.all.iter().map(|room| {
             let totals = room.open().map(RelaySite::totals).unwrap_or_default();

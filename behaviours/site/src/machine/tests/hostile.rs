@@ -124,6 +124,7 @@ fn wild_digest(rng: &mut Rng, overlay: OverlayId) -> Message {
     Message::Digest {
         entries: (0..count).map(|index| entry(rng, index)).collect(),
         more: rng.random(),
+        hash: None,
     }
 }
 
@@ -242,6 +243,7 @@ fn wild_message(rng: &mut Rng, overlay: OverlayId, spec: &[u8]) -> Message {
             overlay,
             standby: rng.random(),
             edition: rng.random::<bool>().then(|| wild_edition(rng)),
+            holder: false,
         },
         4 => Message::Answer {
             overlay,
@@ -250,6 +252,7 @@ fn wild_message(rng: &mut Rng, overlay: OverlayId, spec: &[u8]) -> Message {
                 source: wild_contact(rng).id,
                 key: [3; 32].into(),
             }),
+            listed: None,
         },
         5 => wild_join(rng, overlay),
         6 => wild_welcome(rng, overlay),
@@ -400,6 +403,7 @@ fn validation_rejects_oversized_lists_and_numbers() {
     let mut twice = Message::Digest {
         entries: vec![entry; 2],
         more: false,
+        hash: None,
     };
     assert!(twice.check().is_err());
 }

@@ -13,7 +13,7 @@ const PORT: Port = Port {
 };
 
 /// Reports the status of the replica at node `at`.
-fn serve(net: &mut Net<Site>, overlay: OverlayId, at: u32, load: f32, served: f32) {
+pub(super) fn serve(net: &mut Net<Site>, overlay: OverlayId, at: u32, load: f32, served: f32) {
     let serving = Some(Serving {
         ports: vec![PORT],
         slots: 1,
@@ -41,7 +41,7 @@ fn service(nodes: u32, replicas: &[u32]) -> (Net<Site>, OverlayId) {
     (net, overlay)
 }
 
-fn subscribe(net: &mut Net<Site>, overlay: OverlayId, at: u32, asks: f32) {
+pub(super) fn subscribe(net: &mut Net<Site>, overlay: OverlayId, at: u32, asks: f32) {
     net.command(node(at), Command::Subscribe { overlay, asks });
 }
 
@@ -57,7 +57,7 @@ fn known(net: &Net<Site>, at: u32) -> Option<(Vec<NodeId>, f32)> {
     lists.into_iter().next_back()
 }
 
-fn replicas(net: &Net<Site>, at: u32) -> Vec<NodeId> {
+pub(super) fn replicas(net: &Net<Site>, at: u32) -> Vec<NodeId> {
     known(net, at).map_or_else(Vec::new, |(ids, _)| ids)
 }
 

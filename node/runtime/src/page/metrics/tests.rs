@@ -2,6 +2,8 @@
 
 use opus_ipc::message::AppTraffic;
 
+use opus_http::metrics::Format;
+
 use super::*;
 use crate::page::sample::{app, check, status};
 
@@ -14,7 +16,7 @@ fn assert_has(text: &str, lines: &[&str]) {
 /// The samples of `opus_carried_bytes_total` after a scrape that finds `apps`, by labels.
 fn carried(series: &mut Series, apps: &[AppTraffic]) -> BTreeMap<String, u64> {
     let apps = Some(apps.to_vec());
-    let text = render(&Status { apps, ..status() }, series);
+    let text = render(&Status { apps, ..status() }, series).finish();
     let sample = |line: &str| {
         let rest = line.strip_prefix("opus_carried_bytes_total")?;
         let (labels, value) = rest.rsplit_once(' ')?;
@@ -25,7 +27,7 @@ fn carried(series: &mut Series, apps: &[AppTraffic]) -> BTreeMap<String, u64> {
 
 #[test]
 fn renders_the_status_in_base_units() {
-    let text = render(&status(), &mut Series::default());
+    let text = render(&status(), &mut Series::default()).finish();
     let lines = [
         "opus_healthy 1",
         "opus_peers{path=\"direct\"} 3",
@@ -44,7 +46,7 @@ fn renders_the_status_in_base_units() {
 fn escapes_labels_and_merges_checks_of_one_name() {
     let name = "a\"b\\c\nd";
     let checks = Some(vec![check(name, Some("broken")), check(name, None)]);
-    let text = render(&Status { checks, ..status() }, &mut Series::default());
+    let text = render(&Status { checks, ..status() }, &mut Series::default()).finish();
     assert_has(&text, &[r#"opus_check_ok{check="a\"b\\c\nd"} 0"#]);
     assert_eq!(text.matches("opus_check_ok{").count(), 1);
 }

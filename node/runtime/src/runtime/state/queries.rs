@@ -157,6 +157,19 @@ impl Core {
         self.limits.is_cut_off(&self.ctx, app)
     }
 
+    /// Whether the operator has barred an application from this node.
+    pub fn is_banned(&self, app: OverlayId) -> bool {
+        self.ctx
+            .programs
+            .as_ref()
+            .is_some_and(|programs| programs.banned.contains(&app))
+    }
+
+    /// The IP addresses of this node.
+    pub fn ips(&self) -> opus_site::routes::NodeAddresses {
+        opus_stack::wiring::WiredNode::addresses(&self.ctx)
+    }
+
     /// The counters of the directory.
     pub fn directory_counts(&self) -> DirectoryCounts {
         self.directory.directory_counts()

@@ -165,6 +165,7 @@ impl Core {
                 | OpusEvent::Tunnels2(never)
                 | OpusEvent::Tunnels3(never)
                 | OpusEvent::Survey(never)
+                | OpusEvent::Gateways(never)
                 | OpusEvent::Direct(never) => match never {},
             },
         }

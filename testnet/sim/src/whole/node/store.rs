@@ -219,6 +219,7 @@ impl MemoryStore {
             },
             has_content: self.room.used_bytes() > 0,
             is_watched: false,
+            is_site: true,
             report_spread: REPORT_SPREAD,
             state: HolderState {
                 is_whole: self.progress.is_whole(),

@@ -1,0 +1,134 @@
+//! Tests of the holders of static sites.
+
+use std::{cell::Cell, rc::Rc};
+
+use opus_apps::{Component, Content, ContentKind, PeerName, Release, overlay_of};
+
+use super::{
+    routes::{replicas, serve, subscribe},
+    *,
+};
+
+/// Four nodes, of which the first three hold `count` sites. Node 0 is their root.
+fn with_sites(count: u32) -> (Net<Site>, Vec<OverlayId>) {
+    let mut net = net(4);
+    net.connect_all();
+    let release = Release {
+        kind: ContentKind::Site,
+        manifest: [1; 32],
+        files: 1,
+        bytes: 1,
+    };
+
+    let mut overlays = Vec::new();
+    for att in 1..=count {
+        let app = if att == 1 {
+            app()
+        } else {
+            AppRef::new(&format!("s{att}"), owner_of(&OWNER))
+        };
+        let mut spec = Spec::new(&app.name, AppKind::Service, 1).unwrap();
+        spec.components = vec![Component::Native(release.manifest)];
+        spec.content = Some(Box::new(Content::new(release, 2, PeerName(node(0)))));
+        deploy(&mut net, 0, &spec);
+
+        let overlay = overlay_of(&app.name, &owner_of(&OWNER));
+        for at in 0..3 {
+            let options = AttachOptions {
+                holder: true,
+                ..AttachOptions::default()
+            };
+            net.command(
+                node(at),
+                Command::attach(att, app.clone(), Role::Peer, options),
+            );
+            serve(&mut net, overlay, at, 0.0, 0.0);
+            net.run_for(Duration::from_millis(100));
+        }
+        overlays.push(overlay);
+    }
+    net.run_for(Duration::from_secs(5));
+    (net, overlays)
+}
+
+fn assert_listed(net: &mut Net<Site>, overlays: &[OverlayId], expected: &[u32]) {
+    for &overlay in overlays {
+        net.events.clear();
+        subscribe(net, overlay, 3, 0.0);
+        net.run_for(Duration::from_millis(200));
+
+        assert!(
+            replicas(net, 3)
+                .into_iter()
+                .eq(expected.iter().copied().map(node))
+        );
+        net.command(node(3), Command::Unsubscribe(overlay));
+    }
+    assert!(net.penalties.is_empty());
+}
+
+#[test]
+fn idle_sites_share_one_heartbeat_and_stay_listed() {
+    let (mut net, overlays) = with_sites(100);
+    let sent = Rc::new(Cell::new(0));
+    let count = Rc::clone(&sent);
+    net.lose_if(move |_, _, _, _| {
+        count.set(count.get() + 1);
+        false
+    });
+
+    net.run_for(Duration::from_secs(120));
+
+    assert!(sent.get() < 180, "{sent:?}");
+    assert_listed(&mut net, &overlays, &[0, 1, 2]);
+}
+
+#[test]
+fn holders_replace_a_silent_root() {
+    let (mut net, overlays) = with_sites(70);
+    net.lose_if(|_, from, to, _| from == node(0) || to == node(0));
+    net.run_for(Duration::from_secs(15));
+    assert_listed(&mut net, &overlays, &[1, 2]);
+}
+
+#[test]
+fn silent_holder_is_dropped_and_returns() {
+    let (mut net, overlays) = with_sites(5);
+    let end = net.now() + Duration::from_secs(20);
+    net.lose_if(move |now, from, _, _| from == node(2) && now < end);
+
+    net.run_for(Duration::from_secs(16));
+    assert_listed(&mut net, &overlays, &[0, 1]);
+    net.disconnect(node(2), node(0));
+    net.run_for(Duration::from_secs(5));
+    net.connect_all();
+    net.run_for(Duration::from_secs(10));
+    assert_listed(&mut net, &overlays, &[0, 1, 2]);
+}
+
+#[test]
+fn root_stays_for_other_holders_and_then_withdraws() {
+    let (mut net, overlays) = with_sites(1);
+    for (at, expected) in [
+        (0, AppState::Draining),
+        (1, AppState::Draining),
+        (2, AppState::Unattached),
+    ] {
+        net.command(node(at), Command::Detach { att: 1 });
+        net.run_for(Duration::from_secs(15));
+        assert_eq!(state(&net, 0, overlays[0]), expected);
+    }
+    assert!(net.machine(node(3)).app(&app()).unwrap().root.is_none());
+}
+
+#[test]
+fn only_the_root_enters_the_tree_for_a_member() {
+    let (mut net, overlays) = with_sites(1);
+    attach(&mut net, 3, 9, Role::Peer);
+    serve(&mut net, overlays[0], 3, 0.0, 0.0);
+    net.run_for(Duration::from_secs(20));
+
+    let has_tree = |at| net.machine(node(at)).edges(overlays[0]).is_some();
+    assert_eq!([0, 1, 2, 3].map(has_tree), [true, false, false, true]);
+    assert_listed(&mut net, &overlays, &[0, 1, 2, 3]);
+}

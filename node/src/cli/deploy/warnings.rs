@@ -1,0 +1,55 @@
+//! Mistakes that do not stop a deployment, but that its owner would otherwise learn from visitors.
+
+use opus_apps::{AppRef, Spec};
+use opus_ipc::{
+    client::{CallError, Client},
+    message::{AppList, NodeDoctor},
+};
+
+use crate::cli::output::warn;
+
+/// Warns if the name of the new application `app` exists under another key.
+pub(super) async fn of_namesake(client: &Client, app: &AppRef) -> Result<(), CallError> {
+    let mut list = AppList::default();
+    loop {
+        let mut page = client.call(&list).await?;
+        if let Some(other) = page
+            .iter()
+            .find(|line| line.app.split('.').next() == Some(&app.name) && line.state != "retired")
+        {
+            warn(&format!(
+                "{} already exists, but has another owner's key; this creates a second one, which \
+                 its gateways do not serve; for an update, check --key",
+                other.app
+            ));
+            return Ok(());
+        }
+
+        list.after = page.pop().map(|line| line.app);
+        if list.after.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+/// Warns of each option of the last deployment that is not among `options`.
+pub(super) fn of_dropped_options(known: &Spec, options: &[String]) {
+    let before = known.content.iter().flat_map(|content| &content.options);
+    for option in before.filter(|option| !known.retired && !options.contains(option)) {
+        warn(&format!(
+            "this update drops {option}, which the last one had; repeat it to keep it"
+        ));
+    }
+}
+
+/// Warns if older nodes ignore the rules of `app`.
+pub(super) async fn of_ignored_rules(client: &Client, app: &str) {
+    for check in client.call(&NodeDoctor {}).await.unwrap_or_default() {
+        if let Some((cause, fix)) = check.cause.zip(check.fix)
+            && check.name == "rules"
+            && cause.starts_with(app)
+        {
+            warn(&format!("{cause}; {fix}"));
+        }
+    }
+}
