@@ -36,7 +36,7 @@ use tokio::{
 
 pub(crate) use self::{
     groups::{GatewayGroups, GatewayZone},
-    host::{VirtualHost, VirtualHosts},
+    host::{VirtualHost, VirtualHosts, covers_host},
     mirror::Mirrors,
     upstream::{ServiceView, Upstream},
 };

@@ -150,8 +150,15 @@ impl Holding {
     }
 
     pub(crate) fn on_connected(&mut self, peer: NodeId) {
-        if self.root() == Some(peer) && !self.is_answered() {
+        let is_standing = self.edition().is_some() && self.duty() < HolderDuty::Spare;
+        if self.root() == Some(peer) && (is_standing || !self.is_answered()) {
             self.last_report = None;
+        }
+    }
+
+    pub(crate) fn on_disconnected(&mut self, now: Time, peer: NodeId) {
+        if let Some(table) = &mut self.table {
+            table.on_disconnected(now, peer);
         }
     }
 
@@ -274,10 +281,12 @@ impl Holding {
             if self.has_serving_copy(ctx.me.id, roster) {
                 self.relieved_until = exchange.answered_at + RELIEF_TIMEOUT;
             }
-            if own.duty < HolderDuty::Spare
-                && *received < exchange.returned_at
-                && self.is_answered()
-            {
+            let returned_at = if own.duty < HolderDuty::Spare {
+                exchange.returned_at
+            } else {
+                exchange.spares_returned_at
+            };
+            if *received < returned_at && self.is_answered() {
                 self.last_report = None;
             }
         }

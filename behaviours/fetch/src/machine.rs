@@ -110,7 +110,12 @@ impl Machine for Spread {
                     self.apps.values_mut().for_each(|it| it.on_connected(peer));
                 }
             }
-            Input::Disconnected(peer) => drop(self.ctx.connected.remove(&peer)),
+            Input::Disconnected(peer) => {
+                self.ctx.connected.remove(&peer);
+                for holding in self.apps.values_mut() {
+                    holding.on_disconnected(now, peer);
+                }
+            }
             Input::DialFailed(_) => {}
             Input::Received {
                 from,

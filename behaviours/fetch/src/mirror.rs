@@ -36,6 +36,12 @@ impl MirrorChoice {
         self.is_whole && self.served == Some(release)
     }
 
+    /// Begins to fetch `release`. A predecessor that the spec no longer lists makes room.
+    pub fn want(&mut self, release: Digest, listed: &[Digest]) {
+        self.wanted = Some(release);
+        self.before.take_if(|before| !listed.contains(before));
+    }
+
     /// The manifest of the wanted release has arrived.
     pub fn on_manifest(&mut self) {
         if !self.is_whole {
@@ -101,7 +107,7 @@ mod tests {
     const NEW: Digest = Digest([2; 32]);
 
     fn fetching(mut choice: MirrorChoice, release: Digest) -> MirrorChoice {
-        choice.wanted = Some(release);
+        choice.want(release, &[NEW, OLD]);
         choice.on_manifest();
         choice
     }
@@ -116,6 +122,10 @@ mod tests {
         assert!(choice.has_whole(OLD));
         choice.on_fetched(true);
         assert!(choice.has_whole(NEW) && choice.before == Some(OLD));
+
+        let third = Digest([3; 32]);
+        choice.want(third, &[third, NEW]);
+        assert_eq!(choice.kept(), [Some(NEW), None, Some(third)]);
     }
 
     #[test]

@@ -104,6 +104,20 @@ impl HolderTable {
         }
     }
 
+    /// A withdrawal may be lost with the connection, so a holder must report again within a minute.
+    pub(crate) fn on_disconnected(&mut self, now: Time, node: NodeId) {
+        const INTERVALS_MAX: u16 = 5;
+
+        if let Some(row) = self.rows.get_mut(&node)
+            && row.holder.duty < HolderDuty::Spare
+            && let Some(standing) = &mut row.holder.standing
+            && standing.intervals > INTERVALS_MAX
+        {
+            standing.intervals = INTERVALS_MAX;
+            row.reported = now;
+        }
+    }
+
     /// Sends a changed roster to the holders that would not ask for it soon.
     pub(crate) fn push_changes(
         &mut self,

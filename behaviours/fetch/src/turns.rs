@@ -32,6 +32,8 @@ pub(crate) struct RootExchange {
     pub(crate) answered_at: Time,
     /// The end of its last long silence.
     pub(crate) returned_at: Time,
+    /// The same for a silence that outlasts the reports of spares.
+    pub(crate) spares_returned_at: Time,
 }
 
 impl ReportTurns {
@@ -66,6 +68,9 @@ impl ReportTurns {
         let exchange = self.with(root);
         if now - exchange.answered_at > LAPSE {
             exchange.returned_at = now;
+        }
+        if now - exchange.answered_at > 2 * SPARE_INTERVAL {
+            exchange.spares_returned_at = now;
         }
         exchange.answered_at = now;
     }

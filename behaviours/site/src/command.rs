@@ -149,6 +149,7 @@ pub enum Command {
 
 /// The optional parts of [`Command::Attach`].
 #[derive(Clone, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct AttachOptions {
     /// For sinks of the complete class: the source and sequence number after which to resume.
     pub resume: Option<(NodeId, u64)>,

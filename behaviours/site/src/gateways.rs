@@ -137,8 +137,17 @@ impl GatewayGroup {
 
     /// The last known addresses of all gateways, which are also the name servers.
     pub fn servers(&self) -> impl Iterator<Item = (NodeId, &[IpAddr])> {
-        self.live(Time::ZERO)
-            .map(|(node, state)| (node, &state.health.addresses[..]))
+        let peers = self.peers.iter().map(|(&node, (_, state))| {
+            (
+                node,
+                state
+                    .as_ref()
+                    .map_or(&[][..], |state| &state.health.addresses),
+            )
+        });
+        [(self.me, &self.own.health.addresses[..])]
+            .into_iter()
+            .chain(peers)
     }
 
     /// The addresses for a visitor. `random` is uniform.

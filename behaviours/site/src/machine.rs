@@ -179,39 +179,27 @@ impl Site {
                 standby,
                 edition,
                 ..
-            } => match self.memberships.rooted_mut(overlay) {
-                Some(membership) => {
-                    claims::answer(
-                        membership,
-                        ctx,
-                        now,
-                        claims::Inquiry {
-                            from,
-                            standby,
-                            edition,
-                        },
-                    );
-                }
-                None => ctx.send(
+            } => self.on_inquiry(
+                now,
+                overlay,
+                claims::Inquiry {
                     from,
-                    Message::Answer {
-                        overlay,
-                        held: false,
-                        former: None,
-                        listed: None,
-                    },
-                ),
-            },
+                    standby,
+                    edition,
+                },
+            ),
             Message::Answer {
                 overlay,
                 held,
                 listed,
                 ..
             } if self.services.held.is_rooted_at(overlay, from) => {
-                self.router().on_root_answer(now, overlay, held, listed);
+                // A released root lists only members. Without room for one, this node replaces it.
                 if held && listed.is_none() {
-                    self.on_tree_needed(now, overlay, from);
+                    self.move_into_tree(now, overlay);
                 }
+                self.router()
+                    .on_root_answer(now, overlay, listed.filter(|_| held));
             }
             Message::Answer {
                 overlay,

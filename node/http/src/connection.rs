@@ -137,10 +137,7 @@ async fn answer<R: Responder>(
         response.headers_mut().insert(CONTENT_LENGTH, length.into());
     }
 
-    Ok(response.map(|body| WatchedBody {
-        body: (!omits_body).then_some(body),
-        _request: in_progress,
-    }))
+    Ok(response.map(|body| WatchedBody::new((!omits_body).then_some(body), in_progress)))
 }
 
 struct ConnectionDriver<R> {

@@ -1,6 +1,6 @@
 //! Accepts clients, and admits them within a limit.
 
-use std::{convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use opus_places::{Admission, Claimant, ClientPermit};
 use tokio::{
@@ -47,7 +47,7 @@ pub enum Arrival {
 }
 
 /// Accepts clients until dropped. Their connections then continue.
-pub async fn listen<P: Port>(listener: &TcpListener, port: Arc<P>) -> Infallible {
+pub async fn listen<P: Port>(listener: &TcpListener, port: Arc<P>) -> ! {
     loop {
         match listener.accept().await {
             // A listener on `::` sees IPv4 clients at mapped addresses.

@@ -138,3 +138,28 @@ async fn http2_answers_at_once_next_to_a_waiting_request() {
     }
     assert_eq!(started.elapsed(), Duration::ZERO);
 }
+
+#[tokio::test(start_paused = true)]
+async fn http2_reader_may_be_slow_but_may_not_stop() {
+    for (pause_s, completes) in [(3, true), (40, false)] {
+        let (near, far) = duplex(1 << 20);
+        tokio::spawn(serve(far, TERMS, Arc::new(Pressure::Calm)));
+        let (mut client, connection) = http2::Builder::new(TokioExecutor::new())
+            .initial_stream_window_size(32 << 10)
+            .handshake(TokioIo::new(near))
+            .await
+            .unwrap();
+        tokio::spawn(connection);
+        let request = Request::get("http://a/0/1000000")
+            .body(Full::<Bytes>::default())
+            .unwrap();
+        let mut response = client.send_request(request).await.unwrap();
+
+        let mut bytes = 0;
+        while let Some(Ok(frame)) = response.frame().await {
+            bytes += frame.into_data().unwrap().len();
+            sleep(Duration::from_secs(pause_s)).await;
+        }
+        assert_eq!(bytes == 1_000_000, completes, "{bytes}");
+    }
+}

@@ -18,6 +18,8 @@ use crate::watchdog::Activity;
 
 /// Bytes that a corked stream collects, which is what rustls takes at once.
 const CORK_BYTES: usize = 64 << 10;
+/// HTTP/2 takes a frame of any size at once, after which its progress is invisible.
+const FRAME_BYTES_MAX: usize = 64 << 10;
 /// Bytes that are read and discarded after the last response.
 const DISCARD_BYTES_MAX: usize = 64 << 10;
 
@@ -25,6 +27,9 @@ const DISCARD_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct Traces {
     requests: AtomicUsize,
+    /// Those whose response waits for the client instead of its source.
+    unread: AtomicUsize,
+    has_taken_frame: AtomicBool,
     has_begun_request: AtomicBool,
     has_read: AtomicBool,
     has_written: AtomicBool,
@@ -46,14 +51,24 @@ impl Traces {
     }
 
     pub(crate) fn take_activity(&self, is_http2: bool) -> Activity {
-        let is_busy = self.requests.load(Relaxed) > 0;
+        let requests = self.requests.load(Relaxed);
+        let is_busy = requests > 0;
+        // A client of HTTP/2 blocks by its windows, while the socket stays writable.
+        let has_taken_frame = self.has_taken_frame.swap(false, Relaxed);
+        let is_blocked = self.is_blocked.load(Relaxed);
+        let has_no_window = is_http2
+            && is_busy
+            && !is_blocked
+            && !has_taken_frame
+            && self.unread.load(Relaxed) == requests;
+
         self.must_probe.store(is_busy && !is_http2, Relaxed);
         Activity {
             has_begun_request: self.has_begun_request.swap(false, Relaxed),
             has_read: self.has_read.swap(false, Relaxed),
-            has_written: self.has_written.swap(false, Relaxed),
+            has_written: self.has_written.swap(false, Relaxed) && !has_no_window,
             is_busy,
-            is_blocked: self.is_blocked.load(Relaxed),
+            is_blocked: is_blocked || has_no_window,
             // HTTP/2 also has bytes that begin no request.
             awaits_head: !is_http2 && self.awaits_head.load(Relaxed),
             is_half_closed: self.is_half_closed.load(Relaxed),
@@ -257,28 +272,74 @@ impl Drop for InProgress {
 
 pub(crate) struct WatchedBody<B> {
     /// `None` if it must not be sent.
-    pub(crate) body: Option<B>,
-    pub(crate) _request: InProgress,
+    body: Option<B>,
+    /// The rest of a large frame.
+    rest: Bytes,
+    is_unread: bool,
+    request: InProgress,
 }
 
-impl<B: Body + Unpin> Body for WatchedBody<B> {
-    type Data = B::Data;
+impl<B> WatchedBody<B> {
+    pub(crate) fn new(body: Option<B>, request: InProgress) -> Self {
+        request.0.unread.fetch_add(1, Relaxed);
+        Self {
+            body,
+            rest: Bytes::new(),
+            is_unread: true,
+            request,
+        }
+    }
+
+    fn set_unread(&mut self, is_unread: bool) {
+        let count = &self.request.0.unread;
+        match (std::mem::replace(&mut self.is_unread, is_unread), is_unread) {
+            (false, true) => count.fetch_add(1, Relaxed),
+            (true, false) => count.fetch_sub(1, Relaxed),
+            _ => return,
+        };
+    }
+}
+
+impl<B> Drop for WatchedBody<B> {
+    fn drop(&mut self) {
+        self.set_unread(false);
+    }
+}
+
+impl<B: Body<Data = Bytes> + Unpin> Body for WatchedBody<B> {
+    type Data = Bytes;
     type Error = B::Error;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
-        self.body
-            .as_mut()
-            .map_or(Poll::Ready(None), |body| Pin::new(body).poll_frame(cx))
+    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+        let polled = if self.rest.is_empty() {
+            self.body
+                .as_mut()
+                .map_or(Poll::Ready(None), |body| Pin::new(body).poll_frame(cx))
+        } else {
+            Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.rest)))))
+        };
+        self.set_unread(polled.is_ready());
+        self.request.0.has_taken_frame.store(true, Relaxed);
+
+        polled.map_ok(|mut frame| {
+            if let Some(data) = frame.data_mut().filter(|data| data.len() > FRAME_BYTES_MAX) {
+                self.rest = data.split_off(FRAME_BYTES_MAX);
+            }
+            frame
+        })
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.as_ref().is_none_or(Body::is_end_stream)
+        self.rest.is_empty() && self.body.as_ref().is_none_or(Body::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.as_ref().map(Body::size_hint).unwrap_or_default()
+        let exact = self.body.as_ref().and_then(|body| body.size_hint().exact());
+        exact
+            .map(|bytes| SizeHint::with_exact(bytes + self.rest.len() as u64))
+            .unwrap_or_default()
     }
 }

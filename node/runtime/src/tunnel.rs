@@ -53,7 +53,8 @@ use std::{
 
 use opus_core::{NodeId, OverlayId};
 use opus_ipc::tunnel::Tunnel;
-use opus_places::{Claimant, ClientPermit};
+use opus_places::Claimant;
+pub use opus_places::ClientPermit;
 pub use opus_site::routes::{Target, Unreached};
 use opus_site::{Refusal, routes::Replica};
 pub use opus_tunnel::Via;

@@ -141,13 +141,8 @@ impl Gateways {
             .filter(|_| gates.iter().all(|it| it.url.listen.port() != 80))
             .map(|it| (SocketAddr::new(it.url.listen.ip(), 80), None));
         let ports: Vec<_> = gates.iter().map(port_of).chain(redirect.clone()).collect();
-        let removed = self.open.extract_if(.., |(port, ..)| !ports.contains(port));
-        for (_, address, task) in removed.collect::<Vec<_>>() {
-            task.abort();
-            // The port is free only when the task has ended, and another gateway may need it.
-            drop(task.await);
-            tracing::info!(%address, "closed gateway");
-        }
+        self.close_except(&ports).await;
+
         let before = self.tunnels.gateways().borrow().clone();
         let (mut hosts, mut states) = (Vec::new(), Vec::new());
         let dns = self
@@ -155,11 +150,19 @@ impl Gateways {
             .await;
         for gate in gates {
             let first = hosts.len();
-            let opened = match &dns {
-                Err(error) if gate.has_dns() => Err(unbound(gate, 53, error)),
-                _ => self.open_one(gate, config, &mut hosts),
+            let was_open = before
+                .iter()
+                .any(|state| state.gate == *gate && state.is_open);
+            let no_dns = dns
+                .as_ref()
+                .err()
+                .filter(|_| gate.has_dns())
+                .map(|error| unbound(gate, 53, error));
+            let opened = match &no_dns {
+                Some(check) if !was_open => Err(check.clone()),
+                Some(_) | None => self.open_one(gate, config, &mut hosts),
             };
-            let (is_open, mut check) = match opened {
+            let (is_open, check) = match opened {
                 Ok(()) if is_running => (true, self.check_entry(&hosts[first..]).await),
                 Ok(()) => (true, check("", None, "")),
                 Err(check) => {
@@ -167,6 +170,7 @@ impl Gateways {
                     (false, check)
                 }
             };
+            let mut check = no_dns.filter(|_| is_open).unwrap_or(check);
             check.name = format!("gateway {}={}", gate.app, gate.url);
             if let Some(cause) = check.cause.clone().filter(|_| !check.ok)
                 && !before.iter().any(|it| it.check == check)
@@ -190,19 +194,46 @@ impl Gateways {
         let handle = self.tunnels.handle();
         handle.order(|core| core.replicas().set_gateways(addresses));
         self.hosts.send_replace(hosts);
-        self.mirrors
-            .retain(|| {
-                self.hosts
-                    .borrow()
-                    .iter()
-                    .filter_map(|host| host.upstream.mirrored())
-                    .collect()
-            })
-            .await;
+        if is_running {
+            self.erase_unused_mirrors(&states).await;
+        }
         // Each change wakes all connections.
         if states != before {
             self.tunnels.gateways().send_replace(states);
         }
+    }
+
+    async fn close_except(&mut self, ports: &[GatePort]) {
+        let removed = self.open.extract_if(.., |(port, ..)| !ports.contains(port));
+        for (_, address, task) in removed.collect::<Vec<_>>() {
+            task.abort();
+            // The port is free only when the task has ended, and another gateway may need it.
+            drop(task.await);
+            tracing::info!(%address, "closed gateway");
+        }
+    }
+
+    /// An entry keeps its mirror while its port or its certificate fails.
+    async fn erase_unused_mirrors(&self, states: &[GateState]) {
+        let mut of_closed = Vec::new();
+        for state in states
+            .iter()
+            .filter(|state| !state.is_open && state.gate.url.scheme != GateScheme::Tcp)
+        {
+            let upstream = Upstream::new(&state.gate, &self.mirrors);
+            upstream.refresh().await.ok();
+            of_closed.extend(upstream.mirrored());
+        }
+
+        let in_use = || {
+            let hosts = self.hosts.borrow();
+            hosts
+                .iter()
+                .filter_map(|host| host.upstream.mirrored())
+                .chain(of_closed)
+                .collect()
+        };
+        self.mirrors.retain(in_use).await;
     }
 
     /// Opens an entry or keeps it open. Its host names are added to `hosts`.
@@ -241,11 +272,9 @@ impl Gateways {
         config: &Config,
         hosts: &[Arc<VirtualHost>],
     ) -> Result<Arc<VirtualHost>, String> {
-        let siblings = config
-            .frontends
-            .gateway
-            .iter()
-            .filter(|other| other.url.host == name && other.url.listen == gate.url.listen);
+        let siblings = config.frontends.gateway.iter().filter(|other| {
+            gateway::covers_host(&other.url.host, name) && other.url.listen == gate.url.listen
+        });
         let options = [gate]
             .into_iter()
             .chain(siblings)

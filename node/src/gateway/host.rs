@@ -19,6 +19,8 @@ use super::upstream::Upstream;
 
 /// Time for which a failed request is reported, unless a later one succeeds.
 const UNSERVED_TIME: Duration = Duration::from_secs(60);
+/// Time for which it sends visitors to other gateways. Without visitors, no request can succeed.
+const UNHEALTHY_TIME: Duration = Duration::from_secs(5);
 
 /// The current entries of all shared ports.
 pub(crate) type VirtualHosts = watch::Receiver<Vec<Arc<VirtualHost>>>;
@@ -86,8 +88,10 @@ impl VirtualHost {
     }
 
     pub(super) fn can_serve(&self) -> bool {
-        self.upstream.has_source()
-            && self.failure().is_none()
+        let has_just_failed = lock(&self.unserved)
+            .as_ref()
+            .is_some_and(|(at, _)| at.elapsed() < UNHEALTHY_TIME);
+        self.upstream.has_source(has_just_failed)
             && self
                 .certificate
                 .as_ref()
@@ -125,7 +129,7 @@ impl VirtualHost {
 }
 
 /// A wildcard stands for one label, as in certificates.
-fn covers_host(pattern: &str, name: &str) -> bool {
+pub(crate) fn covers_host(pattern: &str, name: &str) -> bool {
     let name = name.trim_end_matches('.');
     match pattern.strip_prefix("*.") {
         Some(domain) => name

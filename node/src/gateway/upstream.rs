@@ -31,6 +31,8 @@ pub(crate) struct Upstream {
     /// `None` for an entry that does not read HTTP.
     mirrors: Option<Mirrors>,
     view: Mutex<Option<ServiceView>>,
+    /// The site whose mirror must stay on disk.
+    mirrored: Mutex<Option<OverlayId>>,
     /// The requests in progress at a component.
     turns: Places,
 }
@@ -49,6 +51,8 @@ pub(crate) enum ServiceView {
 struct KnownService {
     is_hosted: bool,
     site: Option<SiteTerms>,
+    /// Whether a site returns if the current component fails.
+    has_fallback: bool,
 }
 
 impl Upstream {
@@ -57,6 +61,7 @@ impl Upstream {
             links: ReplicaLinks::new(gate.app.clone(), mirrors.tunnels.clone()),
             mirrors: (gate.url.scheme != GateScheme::Tls).then(|| mirrors.clone()),
             view: Mutex::default(),
+            mirrored: Mutex::default(),
             turns: Places::default(),
         }
     }
@@ -74,23 +79,24 @@ impl Upstream {
         self.links.expire();
         let view = self.read_view().await;
         *lock(&self.view) = view.as_ref().ok().cloned();
+        match &view {
+            Ok(ServiceView::Site(mirror)) => *lock(&self.mirrored) = Some(mirror.overlay()),
+            Ok(ServiceView::Server { .. }) | Err(Refusal::Draining) => {}
+            Err(_) => *lock(&self.mirrored) = None,
+        }
         view
     }
 
-    /// The site that it serves from a mirror.
     pub(crate) fn mirrored(&self) -> Option<OverlayId> {
-        match lock(&self.view).as_ref()? {
-            ServiceView::Site(mirror) => Some(mirror.overlay()),
-            ServiceView::Server { .. } => None,
-        }
+        *lock(&self.mirrored)
     }
 
-    /// Whether it has a release or a replica.
-    pub(super) fn has_source(&self) -> bool {
+    /// Whether it has a release, or a replica that answers.
+    pub(super) fn has_source(&self, has_just_failed: bool) -> bool {
         match &*lock(&self.view) {
             Some(ServiceView::Site(mirror)) => mirror.can_serve(),
             Some(ServiceView::Server { service, .. }) => {
-                !service.watch().borrow().replicas.is_empty()
+                !has_just_failed && !service.watch().borrow().replicas.is_empty()
             }
             None => false,
         }
@@ -110,8 +116,13 @@ impl Upstream {
         let known = tunnels
             .handle()
             .ask(move |core| KnownService::read(core, &app));
-        let KnownService { is_hosted, site } = known.await.map_err(|_| Refusal::Draining)??;
+        let KnownService {
+            is_hosted,
+            site,
+            has_fallback,
+        } = known.await.map_err(|_| Refusal::Draining)??;
         let Some((terms, mirrors)) = site.zip(self.mirrors.as_ref()) else {
+            lock(&self.mirrored).take_if(|_| !has_fallback);
             return Ok(ServiceView::Server {
                 service: self.links.subscribe().await?,
                 is_hosted,
@@ -156,6 +167,12 @@ impl KnownService {
         }
         Ok(Self {
             is_hosted: content.is_some(),
+            has_fallback: !core.is_banned(known.overlay)
+                && content.is_some_and(|content| {
+                    content
+                        .fallbacks()
+                        .any(|release| release.kind == ContentKind::Site)
+                }),
             site: site.map(|content| SiteTerms::new(known, content)),
         })
     }

@@ -171,7 +171,7 @@ impl Visitor {
                     && host.serves(name, host.gate.url.listen.port(), true)
             };
             return match self.find(is_secure) {
-                Some(host) => redirect(&host, name, &head),
+                Some(host) => redirect(host.gate.url.clone(), name, &head),
                 None => page(StatusCode::NOT_FOUND, "This gateway has no such site."),
             };
         };
@@ -179,7 +179,12 @@ impl Visitor {
             return page(StatusCode::MISDIRECTED_REQUEST, "Use a new connection.");
         }
         if host.is_alias() {
-            return redirect(&host, name, &head);
+            let mut url = host.gate.url.clone();
+            if self.has_tls_proxy(&host, &head) {
+                url.scheme = GateScheme::Https;
+                url.listen.set_port(authority.port_u16().unwrap_or(443));
+            }
+            return redirect(url, name, &head);
         }
 
         let served = self.serve(&host, head, body).await;
@@ -205,12 +210,7 @@ impl Visitor {
 
         let (response, exchange) = match &view {
             ServiceView::Site(mirror) => {
-                let is_tls = self.is_tls
-                    || host.trusts(self.address.ip())
-                        && head
-                            .headers
-                            .get("x-forwarded-proto")
-                            .is_some_and(|scheme| scheme == "https");
+                let is_tls = self.is_tls || self.has_tls_proxy(host, &head);
                 let response = mirror.respond(&head, is_tls).await?;
                 if !opus_web::is_streamed(&response) {
                     return Ok(response);
@@ -230,6 +230,15 @@ impl Visitor {
             }
         };
         Ok(response.map(|body| opus_web::streamed(body, exchange)))
+    }
+
+    /// Whether a trusted proxy has received the request over TLS.
+    fn has_tls_proxy(&self, host: &VirtualHost, head: &Parts) -> bool {
+        host.trusts(self.address.ip())
+            && head
+                .headers
+                .get("x-forwarded-proto")
+                .is_some_and(|scheme| scheme == "https")
     }
 
     async fn begin_exchange(&self, host: &VirtualHost, view: &ServiceView) -> Arc<LongExchange> {
@@ -254,15 +263,12 @@ impl Visitor {
 }
 
 /// Sends a visitor of `name` to the scheme, the host and the port of an entry.
-fn redirect(to: &VirtualHost, name: &str, head: &Parts) -> Response<Body> {
+fn redirect(mut origin: GateUrl, name: &str, head: &Parts) -> Response<Body> {
     let status = match head.method {
         Method::GET | Method::HEAD => StatusCode::MOVED_PERMANENTLY,
         _ => StatusCode::PERMANENT_REDIRECT,
     };
-    let mut origin = GateUrl {
-        path: String::new(),
-        ..to.gate.url.clone()
-    };
+    origin.path.clear();
     if origin.host.starts_with('*') {
         name.clone_into(&mut origin.host);
     }

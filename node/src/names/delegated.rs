@@ -49,15 +49,28 @@ pub(super) fn respond(zone_of: impl Fn(&str) -> Option<GatewayZone>, request: &M
         .servers
         .into_iter()
         .filter_map(|(node, ips)| Some((Name::from_ascii(server_name(node, &host)).ok()?, ips)));
+    let mut glue = Vec::new();
     let data: Vec<_> = match answer::read(request, &apex) {
         QueryTarget::Refused(code) => return answer::refuse(request, code),
         QueryTarget::Zone(kind @ RecordType::SOA) => return answer::of_zone(request, &apex, kind),
-        QueryTarget::Zone(RecordType::NS) => servers.map(|(name, _)| RData::NS(NS(name))).collect(),
+        QueryTarget::Zone(RecordType::NS) => {
+            for (name, ips) in servers.clone() {
+                glue.extend(
+                    ips.into_iter()
+                        .map(|ip| Record::from_rdata(name.clone(), TTL_S, ip.into())),
+                );
+            }
+            servers.map(|(name, _)| RData::NS(NS(name))).collect()
+        }
         QueryTarget::Zone(_) => zone.addresses.into_iter().map(RData::from).collect(),
         QueryTarget::App(..)
         | QueryTarget::Replica(..)
         | QueryTarget::Owner
         | QueryTarget::Nothing => match servers.find(|(name, _)| name == query.name()) {
+            // That gateway has not reported yet. The resolver asks another one.
+            Some((_, ips)) if ips.is_empty() => {
+                return answer::refuse(request, ResponseCode::ServFail);
+            }
             Some((_, ips)) => ips.into_iter().map(RData::from).collect(),
             None => return answer::nothing(request, &apex, false),
         },
@@ -67,7 +80,7 @@ pub(super) fn respond(zone_of: impl Fn(&str) -> Option<GatewayZone>, request: &M
         .into_iter()
         .filter(|data| data.record_type() == query.query_type());
     let records = wanted.map(|data| Record::from_rdata(query.name().clone(), TTL_S, data));
-    answer::with_records(request, &apex, (records.collect(), Vec::new()))
+    answer::with_records(request, &apex, (records.collect(), glue))
 }
 
 #[cfg(test)]

@@ -108,9 +108,11 @@ impl Lifecycle {
             let outcome = match &mut workspace {
                 Some(workspace) if workspace.must_move(&grant) => self.open_port(&grant, workspace),
                 Some(workspace) => match self.site_of(&grant).zip(workspace.port.as_ref()) {
-                    Some((held, port)) => site::serve(&self.tenant, held, &mut grants, port)
-                        .await
-                        .map_err(Failed::from),
+                    Some((held, port)) => {
+                        site::serve(&self.tenant, held, &mut grants, port, grant.loopback)
+                            .await
+                            .map_err(Failed::from)
+                    }
                     None => self.run(&grant, &mut grants, workspace).boxed().await,
                 },
                 None => self.create_workspace().map(|made| workspace = Some(made)),
@@ -189,7 +191,12 @@ impl Lifecycle {
         workspace.loopback = None;
         let old = workspace.port.take().and_then(|old| old.local_addr().ok());
         let same = old.and_then(|old| ports::open((old.port(), old.port()), grant.loopback).ok());
-        let listener = same.map_or_else(|| ports::open(config.apps.ports, grant.loopback), Ok)?;
+        let listener = match same.map_or_else(|| ports::open(config.apps.ports, grant.loopback), Ok)
+        {
+            // A node may hold more sites than its range has ports. Tunnels still reach these.
+            Err(_) if grant.held().is_some() => ports::open((0, 0), true)?,
+            opened => opened?,
+        };
         let number = listener.local_addr()?.port();
         let is_behind_gateways = grant.loopback && !config.is_loopback_only();
         runner

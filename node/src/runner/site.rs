@@ -21,6 +21,7 @@ pub(super) async fn serve(
     mut held: Held,
     grants: &mut watch::Receiver<Option<Grant>>,
     port: &TcpListener,
+    is_loopback: bool,
 ) -> io::Result<()> {
     let address = port.local_addr()?;
     port.set_nonblocking(true)?;
@@ -36,7 +37,7 @@ pub(super) async fn serve(
     let mut states = tenant.state.subscribe();
     loop {
         let grant = grants.borrow_and_update().clone();
-        let grant = grant.filter(|grant| grant.loopback == address.ip().is_loopback());
+        let grant = grant.filter(|grant| grant.loopback == is_loopback);
         match grant.as_ref().and_then(Grant::held) {
             Some(next) if next.kind == ContentKind::Site => held.clone_from(next),
             // The site stays while its successor is compiled, and if that fails.

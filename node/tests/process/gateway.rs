@@ -22,6 +22,8 @@ use super::{
 
 mod dns;
 mod manners;
+mod mirror;
+mod proxy;
 mod web;
 
 /// Node `a` with a gateway for the service `web`, and node `b`.

@@ -31,6 +31,15 @@ fn with_site() -> Bench {
     bench
 }
 
+/// A bench in which `www` is a component that answers `hello`.
+pub(crate) fn with_component() -> Bench {
+    super::bench::require_built("opus-apphost");
+    let bench = Bench::new();
+    let component = wat::parse_str(include_str!("../../apphost/tests/guest.wat")).unwrap();
+    fs::write(bench.path("www"), component).unwrap();
+    bench
+}
+
 /// The response to a request through a new `forward` at `node`.
 async fn get(bench: &Bench, node: &str, flags: &str, path: &str) -> Vec<u8> {
     let (_forward, ready) =
@@ -339,12 +348,12 @@ async fn bad_input_is_refused_with_its_cause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs namespaces"]
+#[ignore = "needs namespaces, opus-apphost"]
 async fn root_without_capabilities_serves_in_its_sandbox() {
     if !Namespaces::MOUNTS.enter().await {
         return;
     }
-    let bench = with_site();
+    let bench = with_component();
     let line =
         format!("--bounding-set -all {PROGRAM} run --socket a/s --data-dir a/d --listen {TCP}");
     let _node = Node::new(bench.tool("setpriv", &line), bench.path("a"))
@@ -352,7 +361,7 @@ async fn root_without_capabilities_serves_in_its_sandbox() {
         .await;
 
     bench.json(&format!("{DEPLOY} --copies 0")).await;
-    assert!(get(&bench, "a", "", "/").await.ends_with(b"one"));
+    assert!(get(&bench, "a", "", "/").await.ends_with(b"hello"));
 }
 
 /// Makes a system call fail for this thread, and for all processes that it starts.
@@ -370,12 +379,12 @@ fn deny_call(call: i64) {
 }
 
 #[tokio::test]
-#[ignore = "needs namespaces"]
-async fn volunteer_learns_of_a_weak_sandbox_and_a_broken_one_holds_nothing() {
+#[ignore = "needs namespaces, opus-apphost"]
+async fn volunteer_learns_of_a_weak_sandbox_and_a_broken_one_holds_only_sites() {
     if !Namespaces::MOUNTS.enter().await {
         return;
     }
-    let bench = with_site();
+    let bench = with_component();
     deny_call(libc::SYS_landlock_create_ruleset);
     let owner = bench.local("a", "").await;
     bench
@@ -386,17 +395,22 @@ async fn volunteer_learns_of_a_weak_sandbox_and_a_broken_one_holds_nothing() {
     let _volunteer = bench.join("b", &owner, HOSTING).await;
     let output = bench.fails(DEPLOY, 0, "the sandbox does not start").await;
     assert_has(&errors(&output), "must stay online");
-    assert!(get(&bench, "b", "", "/").await.ends_with(b"one"));
+    assert!(get(&bench, "b", "", "/").await.ends_with(b"hello"));
+
+    bench.replace("page/index.html", "needs no sandbox");
+    assert_eq!(
+        bench
+            .json("--socket a/s deploy page --name page --copies 1")
+            .await["holders"],
+        1
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs opus-apphost"]
 async fn holder_replaces_the_damaged_pieces_and_code_of_a_component() {
-    super::bench::require_built("opus-apphost");
-
-    let bench = Bench::new();
-    let component = wat::parse_str(include_str!("../../apphost/tests/guest.wat")).unwrap();
-    fs::write(bench.path("www"), &component).unwrap();
+    let bench = with_component();
+    let component = fs::read(bench.path("www")).unwrap();
     let mut owner = bench.local("a", "").await;
     let mut holder = bench.join("b", &owner, HOSTING).await;
     assert_eq!(

@@ -154,12 +154,12 @@ impl Cache {
         digest: Digest,
         coding: Coding,
     ) -> io::Result<Arc<CodedPiece>> {
-        let shelf = if coding == Coding::Identity {
+        let entries = if coding == Coding::Identity {
             &self.shelves.plain
         } else {
             &self.shelves.compressed
         };
-        shelf
+        entries
             .get((self.site, digest, coding), || async move {
                 encode(source.piece(digest).await?, coding).await
             })

@@ -173,6 +173,11 @@ impl<H: Handler> Responder for ReplicaConnection<H> {
                 .get("x-forwarded-for")?
                 .to_str()
                 .ok()?
+                // A list ends with a trusted proxy, after the client that it has seen.
+                .rsplit(',')
+                .take(2)
+                .last()?
+                .trim()
                 .parse()
                 .ok()
         };

@@ -84,21 +84,26 @@ pub async fn respond(
 
     let found = release.find(&path);
     let mut kept = None;
-    if found.is_none() && hash_in(&path) != NameHash::Absent {
+    if found.is_none()
+        && hash_in(&path) != NameHash::Absent
+        && release.redirects.apply(url, None, true).is_none()
+    {
         let others = Box::pin(source.other_releases()).await;
         kept = others
             .into_iter()
             .find_map(|other| Some((other.number_of(&path)?, other)));
     }
     let (holder, outcome) = match &kept {
-        _ if !matches!(request.method, Method::GET | Method::HEAD) => {
-            (release, Outcome::Failure(StatusCode::METHOD_NOT_ALLOWED))
-        }
         Some((number, other)) => (other, Outcome::File(StatusCode::OK, *number)),
         None => (release, decide(request, url, release, found)),
     };
 
     let mut response = match outcome {
+        Outcome::File(..) | Outcome::Failure(_)
+            if !matches!(request.method, Method::GET | Method::HEAD) =>
+        {
+            failure(StatusCode::METHOD_NOT_ALLOWED)
+        }
         Outcome::File(status, number) => {
             let may_encode = changes
                 .iter()

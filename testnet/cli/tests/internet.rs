@@ -170,6 +170,12 @@ fn replica_follows_a_flash_crowd() {
 }
 
 #[test]
+#[ignore = "needs routers, curl, openssl, pebble, dig; only waits"]
+fn visitors_reach_a_near_and_live_gateway() {
+    passes("site-gateways");
+}
+
+#[test]
 #[ignore = "needs routers, ffmpeg, chromium; measures time"]
 fn conference_survives_a_weak_line_a_crash_and_an_outage() {
     passes("conference-short");

@@ -24,6 +24,7 @@ mod recovery;
 mod released;
 mod services;
 mod sessions;
+mod sites;
 pub(crate) mod soak;
 mod ssh;
 mod town;
@@ -96,6 +97,14 @@ cases! {
         "`resolve` returns no private address, and no address that the node has lost";
     "site-crowd", 10, hosting::crowd,
         "20 times the load brings a site's replica there; no request fails, even in an update";
+    "site-cold", 90, sites::cold,
+        "20 visitors of a cold file of 100 MB cost the homes 1.1 uploads, at 1 % loss";
+    "site-many", 900, sites::many,
+        "one volunteer holds 500 sites within 100 MiB, and within 2 kB/s when idle";
+    "site-page", 3, sites::browser::page,
+        "Chromium loads 60 assets at 80 ms within 1.1 times the time of nginx";
+    "site-gateways", 30, sites::delegation::three,
+        "three gateways of a name get certificates; visits reach a near one, and leave a dead one";
     "site-spread", 150, hosting::spread,
         "200 MB reach eight holders at 20 Mbit/s, and the owner uploads at most 1.5 times as much";
     "site-stalled", 60, hosting::stalled,

@@ -1,17 +1,37 @@
 //! Moves the holder of a site into the overlay's tree, for the sake of a released node, a program
 //! or a component. A node never has both a [held site](crate::routes) and a membership.
 
-use opus_core::{NodeId, OverlayId, Time};
+use opus_core::{OverlayId, Time};
 
-use super::Site;
-use crate::membership::{Membership, Stage};
+use super::{Site, claims};
+use crate::{
+    membership::{Membership, Stage},
+    wire::Message,
+};
 
 impl Site {
+    /// Answers whether this node is the root of a tree.
+    pub(super) fn on_inquiry(&mut self, now: Time, overlay: OverlayId, inquiry: claims::Inquiry) {
+        self.on_tree_needed(now, overlay);
+        match self.memberships.rooted_mut(overlay) {
+            Some(membership) => claims::answer(membership, &mut self.ctx, now, inquiry),
+            None => self.ctx.send(
+                inquiry.from,
+                Message::Answer {
+                    overlay,
+                    held: false,
+                    former: None,
+                    listed: None,
+                },
+            ),
+        }
+    }
+
     /// Handles a message that only a tree can answer. A quarter of the overlays stays free for
     /// local programs.
-    pub(super) fn on_tree_needed(&mut self, now: Time, overlay: OverlayId, root: NodeId) {
+    pub(super) fn on_tree_needed(&mut self, now: Time, overlay: OverlayId) {
         let has_room = self.memberships.len() < self.ctx.config.overlays_max * 3 / 4;
-        if has_room && self.services.held.is_rooted_at(overlay, root) {
+        if has_room && self.services.held.is_rooted_at(overlay, self.ctx.me.id) {
             self.move_into_tree(now, overlay);
         }
     }

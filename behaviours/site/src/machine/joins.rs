@@ -70,7 +70,7 @@ fn on_proxied_join(site: &mut Site, now: Time, proxy: NodeId, join: JoinRequest)
 
 fn admit(site: &mut Site, now: Time, join: JoinRequest) -> Result<Message, JoinRefusal> {
     let overlay = join.overlay;
-    site.on_tree_needed(now, overlay, site.ctx.me.id);
+    site.on_tree_needed(now, overlay);
     let membership = site
         .memberships
         .get_mut(overlay)

@@ -283,6 +283,7 @@ impl Site {
             return;
         }
         ctx.me.hint = hint.clone();
+        self.services.held.on_new_address();
         ctx.overlay(opus_overlay::Command::Hint(hint));
         for membership in self.memberships.iter_mut() {
             if membership.is_rooted() {

@@ -23,6 +23,8 @@ use crate::{
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 /// Time for which a heartbeat renews its node's registrations.
 const HEARTBEAT_LIFETIME: Duration = Duration::from_secs(5);
+/// Time after which a heartbeat also carries the registration, for the node's position.
+const POSITION_INTERVAL: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time after which an unanswered request is repeated.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,7 +32,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 const STEPS_PER_S: u32 = 64;
 /// Pauses between two takeovers. Holders that cannot reach each other would alternate for ever.
 const TAKEOVER_PAUSE_MIN: Duration = Duration::from_secs(2);
-const TAKEOVER_PAUSE_MAX: Duration = Duration::from_secs(120);
+const TAKEOVER_PAUSE_MAX: Duration = Duration::from_secs(600);
 /// Time for which a root stays without any replica.
 const UNUSED_TIME: Duration = Duration::from_secs(10);
 
@@ -54,6 +56,7 @@ struct HeldSite {
     root: Option<(NodeId, u64)>,
     standing: Standing,
     asked_at: Time,
+    registered_at: Time,
     /// Takeovers since another root last answered.
     takeovers: u32,
     next_takeover: Time,
@@ -73,6 +76,8 @@ enum Standing {
 #[derive(Debug, Default)]
 struct RootWatch {
     next_heartbeat: Time,
+    /// The last heartbeat that has named the site with the longest wait.
+    rotated_at: Time,
     /// The root counts as dead unless it answers by this time.
     deadline: Option<Time>,
 }
@@ -114,6 +119,13 @@ impl HeldSites {
         self.sites
             .get(&overlay)
             .is_some_and(|site| site.takeovers > 0)
+    }
+
+    /// Has all registrations repeated, because they contain this node's address.
+    pub(crate) fn on_new_address(&mut self) {
+        for site in self.sites.values_mut() {
+            site.standing = Standing::Outdated;
+        }
     }
 
     pub(super) fn has_heartbeat(&self, node: NodeId) -> bool {
@@ -192,25 +204,23 @@ impl Router<'_> {
         self.ctx.send(from, answer);
     }
 
-    /// Handles the root's answer. `listed` is `None` from a released node.
+    /// Handles the root's answer. `listed` is `None` if it cannot be the root for this holder.
     pub(crate) fn on_root_answer(
         &mut self,
         now: Time,
         overlay: OverlayId,
-        is_root: bool,
         listed: Option<bool>,
     ) -> Option<()> {
         let site = self.services.held.sites.get_mut(&overlay)?;
         let root = site.root()?;
-        *self.services.held.roots.get_mut(&root)? = RootWatch {
-            next_heartbeat: now + HEARTBEAT_INTERVAL,
-            deadline: None,
-        };
+        let watch = self.services.held.roots.get_mut(&root)?;
+        watch.next_heartbeat = watch.rotated_at + HEARTBEAT_INTERVAL;
+        watch.deadline = None;
 
         let is_serving = self.services.replicas.contains_key(&overlay);
-        let is_right = listed.is_none_or(|is_listed| is_listed == is_serving);
+        let is_right = listed == Some(is_serving);
         match site.standing {
-            _ if !is_root => site.standing = Standing::Rootless,
+            _ if listed.is_none() => site.standing = Standing::Rootless,
             Standing::Sent if is_right => {
                 site.standing = Standing::Confirmed;
                 site.takeovers = 0;
@@ -264,10 +274,24 @@ impl Router<'_> {
             .roots
             .retain(|root, _| turns.contains_key(root));
         for (overlay, root) in turns.into_values() {
-            if self.services.held.roots[&root.id].next_heartbeat <= now {
-                self.send_heartbeat(now, overlay, &root);
-            }
+            self.take_turn(now, overlay, &root);
         }
+    }
+
+    /// Sends the heartbeat for `root`, if one is due.
+    fn take_turn(&mut self, now: Time, overlay: OverlayId, root: &Contact) -> Option<()> {
+        let watch = self.services.held.roots.get_mut(&root.id);
+        watch
+            .filter(|watch| watch.next_heartbeat <= now)?
+            .rotated_at = now;
+        self.send_heartbeat(now, overlay, root);
+
+        let site = self.services.held.sites.get_mut(&overlay)?;
+        if now.since(site.registered_at) >= POSITION_INTERVAL {
+            site.registered_at = now;
+            self.send_registration(now, overlay);
+        }
+        Some(())
     }
 
     /// Aligns a site with the announcement of its root. Returns the root, if that is another node.
@@ -345,6 +369,7 @@ impl Router<'_> {
             || site.standing == Standing::Sent && now.since(site.asked_at) >= HEARTBEAT_INTERVAL;
         if is_due && self.ctx.is_connected(root.id) && held.steps.take(now) {
             site.standing = Standing::Sent;
+            site.registered_at = now;
             if self.services.replicas.contains_key(&overlay) {
                 self.send_registration(now, overlay);
             } else {

@@ -239,7 +239,8 @@ impl Wiring {
     ) {
         let served = cell::Command::Served(app, [report.served, report.in_time]);
         node.command(MachineCommand::Trader(served));
-        if self.replicas.set_report(app, att, report) {
+        // A node may host hundreds of sites, whose reports can wait for the next poll.
+        if self.replicas.set_report(app, att, report) && !node.machines().site.is_hosted(app) {
             self.announce(node);
         }
     }

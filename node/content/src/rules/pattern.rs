@@ -82,11 +82,19 @@ impl UrlPattern {
             return Err("a rule cannot match a query or a fragment");
         }
 
-        let path = percent_decode_str(path.trim_end_matches('/')).decode_utf8_lossy();
-        Ok(Self {
-            origin,
-            path: Glob::parse(&path, '/')?,
-        })
+        let decoded = percent_decode_str(path.trim_end_matches('/')).decode_utf8_lossy();
+        let path = if !path.contains('*') && split_placeholder(path).is_none() {
+            Glob {
+                literal_bytes: decoded.len(),
+                head: decoded.into(),
+                splat: None,
+            }
+        } else if decoded.matches([':', '*']).count() > path.matches([':', '*']).count() {
+            return Err("a rule with * or :name cannot match %3A or %2A");
+        } else {
+            Glob::parse(&decoded, '/')?
+        };
+        Ok(Self { origin, path })
     }
 
     /// The only path that it matches, if there is just one.
@@ -164,7 +172,11 @@ impl Glob {
         separator: char,
         captures: &mut Captures<'a>,
     ) -> Option<()> {
-        rest.strip_prefix(&self.head[..self.literal_bytes])?;
+        let after = rest.strip_prefix(&self.head[..self.literal_bytes])?;
+        if self.splat.is_none() && self.literal_bytes == self.head.len() {
+            return after.trim_end_matches(separator).is_empty().then_some(());
+        }
+
         for pattern in self.head.split_terminator(separator) {
             let (segment, after) = rest.split_once(separator).unwrap_or((rest, ""));
             match_segment(pattern, segment, captures)?;

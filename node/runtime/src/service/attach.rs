@@ -137,6 +137,7 @@ fn check_params(ctx: &ServiceCtx, conn: &Conn, params: &AttachParams) -> Result<
 
 fn options_of(params: &AttachParams) -> AttachOptions {
     AttachOptions {
+        holder: false,
         resume: params.resume.map(|resume| (resume.src, resume.seq)),
         positions: params.positions.iter().map(|it| (it.src, it.seq)).collect(),
         last: u32::try_from(params.last.unwrap_or(0)).unwrap_or(u32::MAX),

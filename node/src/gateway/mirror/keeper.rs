@@ -4,13 +4,16 @@
 
 use std::{
     collections::BTreeSet,
-    convert::Infallible,
     io,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
-use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
+use futures::{
+    FutureExt as _, StreamExt as _,
+    future::{join, select},
+    stream::FuturesUnordered,
+};
 use opus_fetch::{Digest, FetchWindow, MirrorChoice};
 use opus_runtime::hosting::MirrorRecord;
 use opus_transport::task::lock;
@@ -41,22 +44,22 @@ static AHEAD: Semaphore = Semaphore::const_new(64);
 
 pub(super) async fn run(mirror: SiteMirror) {
     mirror.review_disk().await;
-    tokio::join!(mirror.follow_spec().boxed(), mirror.report_visits().boxed());
+    select(mirror.follow_spec().boxed(), mirror.report_visits().boxed()).await;
 }
 
 impl SiteMirror {
-    async fn follow_spec(&self) -> Infallible {
+    async fn follow_spec(&self) -> ! {
         let mut terms = self.0.terms.subscribe();
         loop {
             let listed = terms.borrow_and_update().listed.clone();
             tokio::select! {
                 _ = terms.changed() => {}
-                _ = async { tokio::join!(self.keep_whole(&listed), self.load_others().boxed()) } => {}
+                _ = join(self.keep_whole(&listed), self.load_others().boxed()) => {}
             }
         }
     }
 
-    async fn keep_whole(&self, listed: &[Digest]) -> Infallible {
+    async fn keep_whole(&self, listed: &[Digest]) -> ! {
         let mut has_retried = false;
         loop {
             let failure = self.update(listed).boxed().await.err();
@@ -100,6 +103,10 @@ impl SiteMirror {
     async fn update(&self, listed: &[Digest]) -> Result<(), MirrorFailure> {
         let current = listed[0];
         if self.choice().has_whole(current) {
+            // A rollback may have overtaken an update.
+            if self.choice().wanted != Some(current) {
+                self.want(current).await;
+            }
             return Ok(());
         }
 
@@ -143,11 +150,16 @@ impl SiteMirror {
         self.0.holders.releases(current).await
     }
 
-    async fn fetch_release(&self, digest: Digest) -> Result<(), MirrorFailure> {
+    async fn want(&self, release: Digest) {
+        let listed = self.0.terms.borrow().listed.clone();
         // A full disk shows in the steps that follow.
-        self.choose(|choice| choice.wanted = Some(digest))
+        self.choose(|choice| choice.want(release, &listed))
             .await
             .ok();
+    }
+
+    async fn fetch_release(&self, digest: Digest) -> Result<(), MirrorFailure> {
+        self.want(digest).await;
         let release = Arc::new(SiteRelease::load(self, digest).await?);
         self.insert(Arc::clone(&release));
         self.choose(MirrorChoice::on_manifest).await.ok();
@@ -287,7 +299,7 @@ impl SiteMirror {
     }
 
     /// Has a holder count the requests, for `app show`.
-    async fn report_visits(&self) -> Infallible {
+    async fn report_visits(&self) -> ! {
         loop {
             while self.0.visits.load(Relaxed) == 0 {
                 self.0.visited.notified().await;

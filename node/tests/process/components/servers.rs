@@ -1,6 +1,6 @@
 //! Servers without Opus code: programs that listen on `$PORT`, and hosted applications.
 
-use std::{fs, net::SocketAddr};
+use std::net::SocketAddr;
 
 use futures::future::try_join_all;
 
@@ -20,7 +20,7 @@ const NODE_SERVER: &str =
 const UNBOUND: &str = "import socket; s = socket.socket(); s.listen(); s.accept()";
 
 async fn answers(gateway: SocketAddr) -> bool {
-    let status = ask_line(gateway, "GET / HTTP/1.0\r\n\r").await;
+    let status = ask_line(gateway, "GET / HTTP/1.0\r\nHost: a\r\n\r").await;
     status.is_ok_and(|line| line.contains(" 200 "))
 }
 
@@ -49,16 +49,14 @@ async fn unmodified_server_is_a_replica_on_its_port_only() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; only waits"]
+#[ignore = "needs opus-apphost; only waits"]
 async fn three_standbys_share_two_places_without_losing_a_client() {
-    let bench = Bench::new();
+    let bench = crate::hosting::with_component();
     let gateways = [0, 1, 2].map(|_| free_address());
     let [a, b, c] = gateways;
     let config = format!("gateway = ['s0={a}', 's1={b}', 's2={c}']\nmarket.slots = 0");
-    bench.replace("a.toml", &format!("{config}\napps.host = '/none'"));
+    bench.replace("a.toml", &config);
     let node = bench.local("a", "--config a.toml --set hosting=all").await;
-    fs::create_dir(bench.path("www")).unwrap();
-    bench.replace("www/index.html", "here");
     bench.json("id new --out k").await;
     let deploy = |n| bench.start(&format!("--socket a/s deploy www --name s{n} --key k"));
     try_join_all([0, 1, 2].map(deploy)).await.unwrap();
@@ -67,6 +65,23 @@ async fn three_standbys_share_two_places_without_losing_a_client() {
         assert!(answers(at).await);
     }
     node.logs("another application needs its memory").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn site_needs_neither_a_process_nor_a_slot() {
+    let bench = Bench::new();
+    let at = free_address();
+    bench.replace(
+        "a.toml",
+        &format!("gateway = ['site={at}']\nmarket.slots = 0\napps.host = '/none'"),
+    );
+    let node = bench.local("a", "--config a.toml --set hosting=all").await;
+    bench.replace("www/index.html", "here");
+    bench
+        .json("--socket a/s deploy www --name site --copies 0")
+        .await;
+
+    assert!(answers(at).await && !node.log().contains("started as process"));
     let checks = format!("{:?}", node.doctor().await);
     assert_has(&checks, "install opus-apphost");
 }

@@ -17,17 +17,17 @@ use crate::{
     services::replica,
 };
 
-const ADD: &str = "--socket a/s gateway add";
+pub(super) const ADD: &str = "--socket a/s gateway add";
 const FILES: &str = "--cert server.pem --cert-key server.key";
 
 /// Like [`Namespaces::enter`], for a test that needs `programs`.
-async fn enter_with(programs: &[&str]) -> bool {
+pub(super) async fn enter_with(programs: &[&str]) -> bool {
     require_programs(programs);
     Namespaces::ALL.enter().await
 }
 
 /// Returns the headers and the bodies.
-async fn curl(bench: &Bench, line: &str) -> String {
+pub(super) async fn curl(bench: &Bench, line: &str) -> String {
     let line = format!("-s -D - --cacert server.pem {line} --connect-to ::127.0.0.1:");
     printed(
         &ends(&line, bench.tool("curl", &line).output())
@@ -37,7 +37,7 @@ async fn curl(bench: &Bench, line: &str) -> String {
 }
 
 /// Starts a server that returns the headers of each request, and echoes websockets.
-async fn mirror(port: u16) {
+pub(super) async fn mirror(port: u16) {
     let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
     let answer = async |mut client: BufReader<TcpStream>| {
         let mut head = String::new();
@@ -89,10 +89,10 @@ async fn services_share_ports_and_survive_a_restart() {
     for (line, expected) in [
         ("WEB.test", &*format!("Opus-Node: {}", b.id().await)),
         ("web.test", "X-Forwarded-For: 127.0.0.1\r"),
-        ("https://own.test", "X-Forwarded-Proto: https"),
+        ("--http1.1 https://own.test", "X-Forwarded-Proto: https"),
         ("own.test/a?b", "Location: https://own.test/a?b"),
         ("-k https://raw.test", "s_server"),
-        ("-k https://other.test", "404"),
+        ("--http1.1 -k https://other.test", "404"),
         ("web.test -H Host:", "400"),
     ] {
         let reply = curl(&bench, &format!("{forging} {line}")).await;
@@ -198,7 +198,7 @@ async fn chromium_loads_a_verified_site_over_https() {
     bench.text(&format!("{deploy} new")).await;
     until("the update", async || {
         let reply = curl(&bench, line).await;
-        assert_has(&reply, "200 OK");
+        assert_has(&reply, "HTTP/2 200");
         reply.ends_with("updated")
     })
     .await;

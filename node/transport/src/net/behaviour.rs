@@ -326,36 +326,12 @@ impl Behaviour {
                 rand::Rng::next_u64(&mut rng("instance")),
             ),
         };
-        let reach = Reach {
-            kad: options
-                .kademlia
-                .map(|mode| Quiet::new(kademlia(me, &options.network, mode)))
-                .into(),
-            mdns: options.mdns.then(|| local_discovery(me)).flatten().into(),
-            autonat: (options.autonat_client || options.autonat_server)
-                .then(|| Quiet::new(autonat_of(me, options)))
-                .into(),
-            autonat_v2: options
-                .autonat_server
-                .then(|| autonat::v2::server::Behaviour::new(rng("autonat-server")))
-                .map(Quiet::new)
-                .into(),
-            // libp2p would keep each circuit open for good, unless three punches fail.
-            dcutr: relay_client
-                .is_some()
-                .then(|| Quiet::passive(BoundedPunches::dcutr(me)))
-                .into(),
-            relay_client: relay_client.map(circuit_client).into(),
-            relay_server: options
-                .relay_server
-                .then(|| Quiet::new(circuit_relay(me)))
-                .into(),
-        };
+        let reach = reach_of(me, options, relay_client, seed);
         let opus = Opus {
             probe: opus_swarm::Behaviour::new(machines.probe, clock, swarm.direct_only()),
             dicast: dicast_of(machines.dicast, clock, swarm),
             overlay: opus_swarm::Behaviour::new(machines.overlay, clock, swarm.direct_only()),
-            site: opus_swarm::Behaviour::new(machines.site, clock, swarm),
+            site: site_of(machines.site, clock, swarm),
             help: opus_swarm::Behaviour::new(Help::new(local, rng("help")), clock, swarm),
             access: opus_swarm::Behaviour::new(Exchange::default(), clock, swarm),
             trader: opus_swarm::Behaviour::new(machines.trader, clock, swarm),
@@ -389,15 +365,47 @@ fn dicast_of(
     opus_swarm::Behaviour::new(machine, clock, config)
 }
 
-/// The lanes of the content transfer hold a whole window of pieces.
-fn spread_of(
-    mut config: opus_swarm::Config,
+/// A node that drains withdraws each of its sites at once.
+fn site_of(
+    site: Site,
     clock: Clock,
-    rng: opus_core::Rng,
-) -> opus_swarm::Behaviour<Spread> {
-    config.lane_bytes_max = 2 * opus_fetch::WINDOW_BYTES_MAX;
-    config.lane_messages_max = 1_024;
-    opus_swarm::Behaviour::new(Spread::new(config.local, rng), clock, config)
+    mut config: opus_swarm::Config,
+) -> opus_swarm::Behaviour<Site> {
+    config.lane_messages_max = 2_048;
+    opus_swarm::Behaviour::new(site, clock, config)
+}
+
+fn reach_of(
+    me: PeerId,
+    options: &NetOptions,
+    relay_client: Option<relay::client::Behaviour>,
+    seed: &Seed,
+) -> Reach {
+    Reach {
+        kad: options
+            .kademlia
+            .map(|mode| Quiet::new(kademlia(me, &options.network, mode)))
+            .into(),
+        mdns: options.mdns.then(|| local_discovery(me)).flatten().into(),
+        autonat: (options.autonat_client || options.autonat_server)
+            .then(|| Quiet::new(autonat_of(me, options)))
+            .into(),
+        autonat_v2: options
+            .autonat_server
+            .then(|| autonat::v2::server::Behaviour::new(seed.derive("autonat-server", 0).rng()))
+            .map(Quiet::new)
+            .into(),
+        // libp2p would keep each circuit open for good, unless three punches fail.
+        dcutr: relay_client
+            .is_some()
+            .then(|| Quiet::passive(BoundedPunches::dcutr(me)))
+            .into(),
+        relay_client: relay_client.map(circuit_client).into(),
+        relay_server: options
+            .relay_server
+            .then(|| Quiet::new(circuit_relay(me)))
+            .into(),
+    }
 }
 
 /// An address book with the peers of the last run.

@@ -2,8 +2,9 @@
 
 use hyper::HeaderMap;
 
-/// The shortest hash that bundlers write.
+/// The shortest hash that bundlers write by default, and on request.
 const HASH_LETTERS: usize = 8;
+const SHORT_HASH_LETTERS: usize = 5;
 /// Folders in which generators keep only files whose paths change with their content.
 const HASHED_FOLDERS: [&str; 3] = ["_next/static/", "_app/immutable/", "_astro/"];
 /// Browsers search this many bytes for a page's character set.
@@ -31,11 +32,17 @@ pub(super) fn hash_in(path: &str) -> NameHash {
 
     let is_code = matches!(extension, "js" | "mjs" | "cjs" | "css" | "wasm");
     if HASHED_FOLDERS.iter().any(|folder| path.contains(folder))
+        || is_code && folder.ends_with("_nuxt")
         || stem
             .split(['.', '-', '_'])
-            .any(|word| is_hexadecimal(word, is_code))
+            .any(|word| word.len() >= HASH_LETTERS && is_hexadecimal(word, is_code))
     {
         return NameHash::Certain;
+    }
+
+    let last = stem.rsplit_once(['.', '-']).map_or("", |(_, word)| word);
+    if is_code && last.len() >= SHORT_HASH_LETTERS && is_hexadecimal(last, false) {
+        return NameHash::Possible;
     }
 
     // Vite, Rollup and esbuild end a name with eight letters of a larger alphabet.
@@ -45,15 +52,22 @@ pub(super) fn hash_in(path: &str) -> NameHash {
         return NameHash::Absent;
     };
     let changes = count_changes(word);
+    let is_from_esbuild = is_code
+        && before.ends_with(b"-")
+        && word
+            .iter()
+            .all(|byte| matches!(byte, b'A'..=b'Z' | b'2'..=b'7'));
     let is_from_vite = is_code
         && folder.ends_with("assets")
         && before.ends_with(b"-")
         && word[1..].iter().any(u8::is_ascii_uppercase);
     if word.contains(&b'.') {
         NameHash::Absent
-    } else if changes >= if is_code { 3 } else { 4 } || is_from_vite {
+    } else if changes >= if is_code { 3 } else { 4 } || is_from_vite || is_from_esbuild {
         NameHash::Certain
-    } else if changes >= 1 && !before.is_empty() && (is_code || folder.ends_with("assets")) {
+    } else if (changes >= 1 || word[1..].iter().any(u8::is_ascii_uppercase))
+        && (is_code || folder.ends_with("assets"))
+    {
         NameHash::Possible
     } else {
         NameHash::Absent
@@ -61,10 +75,9 @@ pub(super) fn hash_in(path: &str) -> NameHash {
 }
 
 fn is_hexadecimal(word: &str, is_code: bool) -> bool {
-    let is_hex = word.len() >= HASH_LETTERS
-        && word
-            .bytes()
-            .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    let is_hex = word
+        .bytes()
+        .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     // Photos and reports have dates and numbers, sometimes with one letter.
     let letters = word.bytes().filter(u8::is_ascii_lowercase).count();
     is_hex
@@ -143,13 +156,13 @@ mod tests {
     fn hashes_of_bundlers_differ_from_dates_and_words() {
         let certain = "a-1f3c9b2e.js main.3f2a1b9c.chunk.css.map app.11111111.js index-BxK3_a9Z.js \
                        assets/index-DiwrgTda.css chunk-5ZQXK7LM.js logo.6ce24c58.svg \
-                       _next/static/b/_buildManifest.js";
+                       _next/static/b/_buildManifest.js chunk-QXKLMBZA.js _nuxt/DlAUqKxy.js";
         let absent = "app.js report-20240101.pdf IMG_20240101a.jpg app-20240101.js a-1f3c9b2e.html \
                       jquery-3.7.1.min.js Roboto-SemiBold.woff2 icon-1024x768.png a-DSC01234.jpg \
                       assets/app-settings.js 1f3c9b2e é";
         for (paths, expected) in [
             (certain, NameHash::Certain),
-            ("jquery.scrollTo.js", NameHash::Possible),
+            ("jquery.scrollTo.js app.3f9a2c1.js", NameHash::Possible),
             (absent, NameHash::Absent),
         ] {
             for path in paths.split(' ') {

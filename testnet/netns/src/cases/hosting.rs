@@ -39,8 +39,9 @@ pub(super) async fn crowd(bed: &mut Bed, limit: Duration) -> anyhow::Result<Dura
     deploy(bed, "first").await?;
     // This volunteer comes later, so it holds no copy when the crowd arrives.
     bed.opus("p4", volunteer).await?;
+    // An entry with a host name would answer from its own copy.
     for (host, _) in CROWD {
-        bed.opus(host, "gateway add site http://site.test --socket socket")
+        bed.opus(host, "gateway add site 127.0.0.1:80 --socket socket")
             .await?;
     }
     let near = bed.status("p4").await.context("p4 is silent")?.peer_id;

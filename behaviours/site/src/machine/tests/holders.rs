@@ -79,7 +79,8 @@ fn idle_sites_share_one_heartbeat_and_stay_listed() {
 
     net.run_for(Duration::from_secs(120));
 
-    assert!(sent.get() < 180, "{sent:?}");
+    // Every 3 s, each of two holders has a heartbeat, its answer and a registration.
+    assert!(sent.get() < 260, "{sent:?}");
     assert_listed(&mut net, &overlays, &[0, 1, 2]);
 }
 

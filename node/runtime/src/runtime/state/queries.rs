@@ -167,7 +167,7 @@ impl Core {
 
     /// The IP addresses of this node.
     pub fn ips(&self) -> opus_site::routes::NodeAddresses {
-        opus_stack::wiring::WiredNode::addresses(&self.ctx)
+        WiredNode::addresses(&self.ctx)
     }
 
     /// The counters of the directory.
