@@ -116,10 +116,7 @@ pub(crate) async fn run(
     let limit = asked.map_or(config.drain, |asked| asked.min(config.drain));
     notifier.stopping(limit);
     let drained = async {
-        let begun = tokio::time::Instant::now();
-        frontends.hand_over(limit).await;
-        let limit = limit.saturating_sub(begun.elapsed());
-        drop(frontends);
+        let limit = frontends.hand_over(limit).await;
         shares.end_all();
         runner.stop();
 

@@ -19,7 +19,7 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use futures::{FutureExt, future::BoxFuture};
 use opus_apps::AppRef;
 use opus_config::Gate;
-use opus_http::{Arrival, Port};
+use opus_http::{Port, Reception};
 use opus_places::Claimant;
 use opus_runtime::{
     Subscription,
@@ -118,14 +118,14 @@ impl Port for GatewayPort {
         self.tunnels.clients().limit(self.tunnels.handle())
     }
 
-    fn arrival(&self, client: &TcpStream, from: SocketAddr) -> Arrival {
+    fn arrival(&self, client: &TcpStream, from: SocketAddr) -> Reception {
         let claimant = Claimant::visitor(from.ip());
         if tunnel::prepare(client).is_err() {
-            Arrival::Refused
+            Reception::Refused
         } else if self.address.ip().is_loopback() && claimant.is_localhost() {
-            Arrival::Blocking(claimant)
+            Reception::Blocking(claimant)
         } else {
-            Arrival::Queued(claimant)
+            Reception::Queued(claimant)
         }
     }
 

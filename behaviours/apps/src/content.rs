@@ -35,7 +35,7 @@ pub struct Content {
     /// If the spec restricts `serve`: the permits of the only nodes that may hold the content.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<HostPermit>,
-    /// The options of `deploy` that an update must repeat, such as `--spa`. Released nodes drop them.
+    /// The options that an update must repeat, such as `--spa`. Released nodes drop them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub options: Vec<String>,
 }

@@ -8,8 +8,9 @@ use rand::RngExt as _;
 use crate::{
     command::{Event, HostingTerms},
     ctx::SpreadCtx,
-    tracker::{HolderTable, SPARE_INTERVAL},
+    tracker::HolderTable,
     transfer::PieceTransfer,
+    turns::SPARE_INTERVAL,
     wire::{Holder, HolderDuty, HolderRoster, Standing, Subject},
 };
 

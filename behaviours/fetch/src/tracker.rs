@@ -8,11 +8,10 @@ use rand::RngExt as _;
 use crate::{
     command::HostingTerms,
     ctx::SpreadCtx,
+    turns::SPARE_INTERVAL,
     wire::{Holder, HolderDuty, HolderRoster, ROSTER_MAX, Subject},
 };
 
-/// Interval between the reports of a spare.
-pub(crate) const SPARE_INTERVAL: Duration = Duration::from_secs(300);
 /// A holder is replaced after this silence: two lost reports.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(12);
 /// Time in which nodes learn of a root or a release, dial the root and report.

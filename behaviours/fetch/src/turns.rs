@@ -7,8 +7,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use opus_core::{Bucket, NodeId, Time};
 
-use crate::tracker::SPARE_INTERVAL;
-
+/// Interval between the reports of a spare.
+pub(crate) const SPARE_INTERVAL: Duration = Duration::from_secs(300);
 /// First reports and changed rosters per second. One lost node may concern hundreds of sites.
 const BURST_PER_S: u32 = 64;
 /// After this time without a roster, the root may have dropped all reports of this node.

@@ -9,7 +9,8 @@
 //!
 //! Source: Opus 3.4 (request routing); Ricart and Agrawala 1981 (mutual exclusion).
 
-use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+use core::net::IpAddr;
+use std::{collections::BTreeMap, time::Duration};
 
 use opus_core::{Limits, Malformed, NodeId, Time, Wire};
 use serde::{Deserialize, Serialize};

@@ -27,6 +27,7 @@ use crate::{
     measurements::Measurements,
     membership::{Membership, Memberships, SenderList, census, takeover::Concessions},
     plans::{Assignments, Plans},
+    routes::holders,
     routes::{Router, Services},
     timer::Timer,
     uplink::Upload,
@@ -173,13 +174,14 @@ impl Site {
                 overlay,
                 holder: true,
                 ..
-            } => self.router().on_holder_heartbeat(now, from, overlay),
+            } => holders::on_holder_heartbeat(&mut self.router(), now, from, overlay),
             Message::Ask {
                 overlay,
                 standby,
                 edition,
                 ..
-            } => self.on_inquiry(
+            } => holding::on_inquiry(
+                self,
                 now,
                 overlay,
                 claims::Inquiry {
@@ -196,10 +198,9 @@ impl Site {
             } if self.services.held.is_rooted_at(overlay, from) => {
                 // A released root lists only members. Without room for one, this node replaces it.
                 if held && listed.is_none() {
-                    self.move_into_tree(now, overlay);
+                    holding::move_into_tree(self, now, overlay);
                 }
-                self.router()
-                    .on_root_answer(now, overlay, listed.filter(|_| held));
+                holders::on_root_answer(&mut self.router(), now, overlay, listed.filter(|_| held));
             }
             Message::Answer {
                 overlay,
@@ -338,7 +339,7 @@ impl Site {
             Timer::Plan(overlay) => self.plans().on_timer(now, overlay),
             Timer::Assignments => self.plans().expire_assignments(now),
             Timer::Bypass => self.router().on_bypass_timer(now),
-            Timer::Holders => self.router().on_holders_timer(now),
+            Timer::Holders => holders::on_holders_timer(&mut self.router(), now),
             Timer::Routes => self.router().on_timer(now),
             Timer::Census(overlay) => {
                 self.if_member(overlay, |it, ctx| census::update(it, ctx, now));

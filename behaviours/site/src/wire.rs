@@ -56,7 +56,7 @@ pub enum Message {
         entries: Vec<DigestEntry>,
         /// Whether further pages can be pulled.
         more: bool,
-        /// With the first page: a hash of all entries. A receiver with the same needs no further page.
+        /// With the first page: a hash of all entries. A receiver with the same needs no more.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         hash: Option<u64>,
     },

@@ -19,6 +19,6 @@ mod watched;
 
 pub use self::{
     connection::{Responder, serve},
-    listener::{Arrival, Port, listen},
+    listener::{Port, Reception, listen},
     watchdog::{Dialect, Pressure, Terms},
 };

@@ -20,7 +20,7 @@ pub trait Port: Send + Sync + 'static {
     fn limit(&self) -> usize;
 
     /// Decides where a new client waits if no place is free.
-    fn arrival(&self, stream: &TcpStream, from: SocketAddr) -> Arrival;
+    fn arrival(&self, stream: &TcpStream, from: SocketAddr) -> Reception;
 
     /// Serves an admitted client.
     fn serve(
@@ -37,7 +37,7 @@ pub trait Port: Send + Sync + 'static {
 
 /// The treatment of a new client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Arrival {
+pub enum Reception {
     /// It is closed at once.
     Refused,
     /// It waits in a short queue, where it holds up no other address.
@@ -70,12 +70,12 @@ pub async fn listen<P: Port>(listener: &TcpListener, port: Arc<P>) -> ! {
 async fn admit<P: Port>(port: &Arc<P>, stream: TcpStream, from: SocketAddr) {
     let port = Arc::clone(port);
     match port.arrival(&stream, from) {
-        Arrival::Refused => {}
-        Arrival::Blocking(claimant) => {
+        Reception::Refused => {}
+        Reception::Blocking(claimant) => {
             let permit = port.admission().admit(claimant, || port.limit()).await;
             spawn_client(port, permit, stream, from);
         }
-        Arrival::Queued(claimant) => {
+        Reception::Queued(claimant) => {
             if let Some(permit) = port.admission().try_admit(claimant, port.limit()) {
                 spawn_client(port, permit, stream, from);
             } else if let Some(queued) = port.admission().join_queue(claimant) {

@@ -48,11 +48,11 @@ async fn lifetime_s(
     let started = Instant::now();
     client.write_all(text.as_bytes()).await.unwrap();
 
-    let served = async {
+    let lifetime = async {
         drop(serve(server, TERMS, Arc::new(pressure)).await);
         started.elapsed().as_secs()
     };
-    tokio::join!(served, acts(&mut client)).0
+    tokio::join!(lifetime, acts(&mut client)).0
 }
 
 async fn drip(client: &mut DuplexStream) {

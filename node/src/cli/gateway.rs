@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use opus_apps::{PeerName, pasted};
 use opus_config::{Gate, GateUrl};
-use opus_ipc::message::{NodeDoctor, NodeLimitSet, NodeStatus};
+use opus_ipc::{
+    client::Client,
+    message::{Check, NodeDoctor, NodeLimitSet, NodeStatus},
+};
 use opus_tls::AcmeOptions;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -95,20 +98,8 @@ pub(super) async fn gateway(
         Some(GatewayCommand::Add(new)) => Some(new),
         Some(GatewayCommand::Remove { .. }) | None => None,
     };
-    let is_pending = |check: &opus_ipc::message::Check| {
-        check.ok
-            && check.cause.is_some()
-            && added.is_some_and(|new| check.name.ends_with(&format!("={}", new.url)))
-    };
 
-    let checks = loop {
-        let mut checks = client.call(&NodeDoctor {}).await?;
-        checks.retain(|it| it.name.starts_with("gateway "));
-        if Instant::now() >= deadline || !checks.iter().any(is_pending) {
-            break checks;
-        }
-        sleep(Duration::from_millis(200)).await;
-    };
+    let checks = settled_checks(&client, added.map(|new| &new.url), deadline).await?;
     let (mut rows, mut documents) = (Vec::new(), Vec::new());
     for check in checks {
         let entry = check.name.trim_start_matches("gateway ");
@@ -148,6 +139,28 @@ pub(super) async fn gateway(
             .iter()
             .try_for_each(|record| writeln!(to, "{record}"))
     })
+}
+
+/// The checks of all entries, as soon as the `added` one awaits nothing.
+async fn settled_checks(
+    client: &Client,
+    added: Option<&GateUrl>,
+    deadline: Instant,
+) -> Result<Vec<Check>, Failure> {
+    let is_pending = |check: &Check| {
+        check.ok
+            && check.cause.is_some()
+            && added.is_some_and(|url| check.name.ends_with(&format!("={url}")))
+    };
+
+    loop {
+        let mut checks = client.call(&NodeDoctor {}).await?;
+        checks.retain(|check| check.name.starts_with("gateway "));
+        if Instant::now() >= deadline || !checks.iter().any(is_pending) {
+            return Ok(checks);
+        }
+        sleep(Duration::from_millis(200)).await;
+    }
 }
 
 /// The records that make `node`, with these multiaddresses, a name server of the entry's hosts.

@@ -43,11 +43,16 @@ pub(super) struct Frontends {
 
 impl Frontends {
     /// Serves until resolvers have forgotten this gateway, if others share its names.
-    pub(super) async fn hand_over(&self, limit: Duration) {
-        if self.groups.leave() {
-            tracing::info!("sending visitors to the other gateways; a second signal stops at once");
-            tokio::time::sleep(limit.min(names::DELEGATED_TTL + 2 * CHECK_INTERVAL)).await;
+    /// Returns the rest of `limit`.
+    pub(super) async fn hand_over(self, limit: Duration) -> Duration {
+        if !self.groups.leave() {
+            return limit;
         }
+
+        tracing::info!("sending visitors to the other gateways; a second signal stops at once");
+        let time = limit.min(names::DELEGATED_TTL + 2 * CHECK_INTERVAL);
+        tokio::time::sleep(time).await;
+        limit.saturating_sub(time)
     }
 }
 

@@ -14,7 +14,7 @@ use std::{
 
 use hyper::{Request, body::Incoming};
 use opus_config::{Config, Metrics, wall_clock::since_1970};
-use opus_http::{Arrival, Dialect, Port, Pressure, Responder, Terms};
+use opus_http::{Dialect, Port, Pressure, Reception, Responder, Terms};
 use opus_ipc::message::Fault;
 use opus_places::{Admission, Claimant, Door};
 use opus_runtime::{
@@ -156,16 +156,16 @@ impl Port for Server {
         CONNECTIONS_MAX
     }
 
-    fn arrival(&self, stream: &TcpStream, from: SocketAddr) -> Arrival {
+    fn arrival(&self, stream: &TcpStream, from: SocketAddr) -> Reception {
         match self.access(stream, from) {
             Access::Local | Access::Scraper => {
-                Arrival::Blocking(Claimant::new(Door::Program, Some(from.ip())))
+                Reception::Blocking(Claimant::new(Door::Program, Some(from.ip())))
             }
             // A client that only gets a refusal never displaces another.
             Access::Denied(_) if self.admission.places().count() >= CONNECTIONS_MAX / 2 => {
-                Arrival::Refused
+                Reception::Refused
             }
-            Access::Denied(ip) => Arrival::Queued(Claimant::visitor(ip)),
+            Access::Denied(ip) => Reception::Queued(Claimant::visitor(ip)),
         }
     }
 

@@ -47,7 +47,14 @@ async fn hosting_page_runs_as_written() {
 
 #[tokio::test]
 #[ignore = "needs curl, rustdoc"]
-async fn moving_page_runs_as_written() { require_programs(&["curl", "rustdoc"]); run_page(&Bench::new(), include_str!("../../../docs/guides/moving.md")).await; }
+async fn moving_page_runs_as_written() {
+    require_programs(&["curl", "rustdoc"]);
+    run_page(
+        &Bench::new(),
+        include_str!("../../../docs/guides/moving.md"),
+    )
+    .await;
+}
 
 #[tokio::test]
 #[ignore = "long: installs three toolchains, for a release build; needs curl, pip, npm, wasm32"]

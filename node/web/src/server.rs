@@ -14,7 +14,7 @@ use hyper::{
     header::{CONNECTION, HeaderName, HeaderValue},
 };
 use opus_fetch::Digest;
-use opus_http::{Arrival, Dialect, Port, Pressure, Responder, Terms};
+use opus_http::{Dialect, Port, Pressure, Reception, Responder, Terms};
 use opus_ipc::message::ContentReport;
 use opus_places::{Admission, Claimant, Door};
 use tokio::{
@@ -140,12 +140,12 @@ impl<H: Handler> Port for ReplicaServer<H> {
     }
 
     /// The node has shared out its tunnels already, so its clients may hold up the backlog.
-    fn arrival(&self, stream: &TcpStream, from: SocketAddr) -> Arrival {
+    fn arrival(&self, stream: &TcpStream, from: SocketAddr) -> Reception {
         let claimant = Claimant::visitor(from.ip());
         if is_local(stream, from) {
-            Arrival::Blocking(claimant)
+            Reception::Blocking(claimant)
         } else {
-            Arrival::Queued(claimant)
+            Reception::Queued(claimant)
         }
     }
 

@@ -42,7 +42,7 @@ pub const PIECE_PATH: &str = "/.opus/piece/";
 const PATH_BYTES_MAX: usize = 8 << 10;
 
 /// What a path leads to.
-enum Outcome {
+enum PathOutcome {
     /// The file with this number.
     File(StatusCode, usize),
     Redirect(StatusCode, String),
@@ -65,11 +65,7 @@ pub async fn respond(
     let Some(path) = normal_path(request.uri.path()) else {
         return Ok(failure(StatusCode::BAD_REQUEST));
     };
-    let host = request
-        .headers
-        .get(header::HOST)
-        .and_then(|host| host.to_str().ok()?.split(':').next());
-    let host = host.unwrap_or_default().to_ascii_lowercase();
+    let host = host_of(request);
     let url = Visited {
         is_tls,
         host: &host,
@@ -88,23 +84,20 @@ pub async fn respond(
         && hash_in(&path) != NameHash::Absent
         && release.redirects.apply(url, None, true).is_none()
     {
-        let others = Box::pin(source.other_releases()).await;
-        kept = others
-            .into_iter()
-            .find_map(|other| Some((other.number_of(&path)?, other)));
+        kept = Box::pin(find_kept(source, &path)).await;
     }
     let (holder, outcome) = match &kept {
-        Some((number, other)) => (other, Outcome::File(StatusCode::OK, *number)),
+        Some((number, other)) => (other, PathOutcome::File(StatusCode::OK, *number)),
         None => (release, decide(request, url, release, found)),
     };
 
     let mut response = match outcome {
-        Outcome::File(..) | Outcome::Failure(_)
+        PathOutcome::File(..) | PathOutcome::Failure(_)
             if !matches!(request.method, Method::GET | Method::HEAD) =>
         {
             failure(StatusCode::METHOD_NOT_ALLOWED)
         }
-        Outcome::File(status, number) => {
+        PathOutcome::File(status, number) => {
             let may_encode = changes
                 .iter()
                 .all(|change| change.name != "content-encoding");
@@ -119,12 +112,12 @@ pub async fn respond(
             };
             reply.send(number).await?
         }
-        Outcome::Redirect(status, location) => Response::builder()
+        PathOutcome::Redirect(status, location) => Response::builder()
             .status(status)
             .header(header::LOCATION, location)
             .body(Body::default())
             .map_err(io::Error::other)?,
-        Outcome::Failure(status) => failure(status),
+        PathOutcome::Failure(status) => failure(status),
     };
 
     apply_changes(&mut response, changes)?;
@@ -153,19 +146,35 @@ pub fn is_streamed(response: &Response<Body>) -> bool {
     response.body().size_hint().exact().is_none()
 }
 
+fn host_of(request: &Parts) -> String {
+    let host = request
+        .headers
+        .get(header::HOST)
+        .and_then(|host| host.to_str().ok()?.split(':').next());
+    host.unwrap_or_default().to_ascii_lowercase()
+}
+
+/// The file at `path` in another release, which an open page may need.
+async fn find_kept(source: &impl PieceReader, path: &str) -> Option<(usize, Arc<SiteRelease>)> {
+    let mut others = source.other_releases().await.into_iter();
+    others.find_map(|other| Some((other.number_of(path)?, other)))
+}
+
 /// `found`: the file at the requested path.
 fn decide(
     request: &Parts,
     url: Visited<'_>,
     release: &SiteRelease,
     found: Option<usize>,
-) -> Outcome {
+) -> PathOutcome {
     let query = request.uri.query();
     let is_folder = found.is_none() && release.index_of(url.path).is_some();
     let missing = |status| {
         release
             .page_for_missing(url.path)
-            .map_or(Outcome::Failure(status), |page| Outcome::File(status, page))
+            .map_or(PathOutcome::Failure(status), |page| {
+                PathOutcome::File(status, page)
+            })
     };
 
     if let Some(Redirection { status, target }) =
@@ -175,19 +184,19 @@ fn decide(
     {
         let status = StatusCode::from_u16(status).expect("the parser knows only valid ones");
         if status.is_redirection() {
-            return Outcome::Redirect(status, target);
+            return PathOutcome::Redirect(status, target);
         }
 
         let target = target.split(['?', '#']).next().and_then(normal_path);
         return match target.and_then(|path| release.find(&path).or_else(|| release.index_of(&path)))
         {
-            Some(number) => Outcome::File(status, number),
+            Some(number) => PathOutcome::File(status, number),
             None => missing(status.max(StatusCode::NOT_FOUND)),
         };
     }
 
     if is_folder {
-        return Outcome::Redirect(
+        return PathOutcome::Redirect(
             StatusCode::MOVED_PERMANENTLY,
             folder_location(url.path, query),
         );
@@ -199,7 +208,7 @@ fn decide(
     } else {
         found
     } {
-        Some(number) => Outcome::File(StatusCode::OK, number),
+        Some(number) => PathOutcome::File(StatusCode::OK, number),
         None => missing(StatusCode::NOT_FOUND),
     }
 }

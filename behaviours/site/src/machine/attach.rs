@@ -4,7 +4,7 @@ use opus_apps::{AppKind, AppRef, Spec};
 use opus_core::{NodeId, OverlayId, Time};
 use opus_relay::SinkStart;
 
-use super::{Site, senders, watch};
+use super::{Site, holding, senders, watch};
 use crate::{
     apps::{
         Attachment,
@@ -14,6 +14,7 @@ use crate::{
     help::{self, HelpRequest},
     membership::{Membership, Phase, census},
     policy::Restraint,
+    routes::holders,
     timer::Timer,
     wire::{Role, RootAnnouncement, SENDERS_MAX, is_valid_name},
 };
@@ -31,7 +32,7 @@ impl Site {
         match self.admit_attachment(now, att, app, role, options) {
             Ok(overlay) if self.memberships.get(overlay).is_none() => {
                 self.confirm_attachment(att, overlay, self.ctx.me.id);
-                self.router().set_holding(now, overlay, true);
+                holders::set_holding(&mut self.router(), now, overlay, true);
             }
             Ok(overlay) => {
                 // A helper becomes a regular member, and keeps forwarding until it is admitted.
@@ -103,7 +104,7 @@ impl Site {
             }
         }
         if !(options.holder && self.ctx.directory.is_site(overlay)) {
-            self.move_into_tree(now, overlay);
+            holding::move_into_tree(self, now, overlay);
             let members_max = self.ctx.config.members_max;
             self.memberships
                 .get_or_insert_with(overlay, || {
@@ -176,8 +177,8 @@ impl Site {
         };
         self.ctx.access.release(att);
         if self.services.held.contains(overlay) {
-            let is_attached = !self.holders_of(overlay).is_empty();
-            return self.router().set_holding(now, overlay, is_attached);
+            let is_attached = !holding::holders_of(self, overlay).is_empty();
+            return holders::set_holding(&mut self.router(), now, overlay, is_attached);
         }
 
         let (membership, ctx) = self.membership(overlay);
@@ -255,7 +256,7 @@ impl Site {
             return;
         }
         if !self.ctx.directory.is_site(overlay) {
-            self.move_into_tree(now, overlay);
+            holding::move_into_tree(self, now, overlay);
         }
         if let Some(knob_milli) = change.knob_milli {
             self.if_member(overlay, |membership, ctx| {
@@ -296,7 +297,7 @@ impl Site {
     /// Ends all roles of this node in an overlay.
     fn abandon(&mut self, now: Time, overlay: OverlayId, why: &Ending) {
         self.end_attachments(now, overlay, None, why);
-        self.router().release_site(overlay, true);
+        holders::release_site(&mut self.router(), overlay, true);
         self.withdraw(now, overlay);
         self.if_member(overlay, |it, _| it.programs.keeps_frames = false);
         self.stop_helping(now, overlay);
@@ -356,7 +357,7 @@ impl Site {
         let root = root
             .filter(|root| root.id == call.root.id)
             .ok_or(help::Refusal::OtherRoot)?;
-        self.move_into_tree(now, overlay);
+        holding::move_into_tree(self, now, overlay);
         if let Some(membership) = self.memberships.get(overlay) {
             // The root needs no child slot.
             let fits = from == root.id

@@ -13,6 +13,7 @@ use crate::{
     help,
     membership::{Edges, Membership},
     policy::Lending,
+    routes::holders,
     timer::Timer,
     uplink::Traffic,
     wire::{Role, RootAnnouncement},
@@ -99,7 +100,7 @@ impl Site {
     /// Removes a suspect that failed its liveness check from all overlays.
     fn on_peer_dead(&mut self, now: Time, peer: NodeId) {
         self.measurements.mark_dead(peer);
-        self.router().suspect_root(now, peer);
+        holders::suspect_root(&mut self.router(), now, peer);
         for overlay in self.memberships.select(|it| it.takeover.is_against(peer)) {
             self.ctx
                 .timers

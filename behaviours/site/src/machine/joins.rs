@@ -6,7 +6,7 @@ use opus_apps::{AppKind, Spec};
 use opus_core::{NodeId, Offence, OverlayId, Time};
 use opus_overlay::Rate;
 
-use super::{Site, proxy, senders};
+use super::{Site, holding, proxy, senders};
 use crate::{
     command::{Ending, Event},
     membership::{Phase, census},
@@ -70,7 +70,7 @@ fn on_proxied_join(site: &mut Site, now: Time, proxy: NodeId, join: JoinRequest)
 
 fn admit(site: &mut Site, now: Time, join: JoinRequest) -> Result<Message, JoinRefusal> {
     let overlay = join.overlay;
-    site.on_tree_needed(now, overlay);
+    holding::on_tree_needed(site, now, overlay);
     let membership = site
         .memberships
         .get_mut(overlay)

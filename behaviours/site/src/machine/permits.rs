@@ -8,6 +8,7 @@ use crate::{
     apps::sync,
     command::{Ending, Event},
     membership::{Membership, census},
+    routes::holders,
     routes::{Offer, Offers, Serving},
 };
 
@@ -57,7 +58,9 @@ fn review(site: &mut Site, now: Time, overlay: OverlayId) {
             site.follow_root(now, overlay);
         }
         RootReview::Sign => sync::spread_own_address(&mut site.ctx, overlay),
-        RootReview::Announce if is_holding_root => site.router().take_root(now, overlay),
+        RootReview::Announce if is_holding_root => {
+            holders::take_root(&mut site.router(), now, overlay)
+        }
         RootReview::Announce => site.if_member(overlay, Membership::announce_root),
     }
     site.if_member(overlay, |membership, ctx| {

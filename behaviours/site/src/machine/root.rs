@@ -25,6 +25,7 @@ use crate::{
     ctx::Ctx,
     membership::{Phase, Stage, census},
     root::{Handover, Roster},
+    routes::holders,
     timer::Timer,
     wire::{FormerSource, Message, RootAnnouncement},
 };
@@ -429,7 +430,7 @@ impl Site {
 
     /// Wins the claims against an unreachable root. Joins and heartbeats are repeated by timers.
     pub(super) fn on_dial_failed(&mut self, now: Time, peer: NodeId) {
-        self.router().suspect_root(now, peer);
+        holders::suspect_root(&mut self.router(), now, peer);
         if self
             .memberships
             .iter()

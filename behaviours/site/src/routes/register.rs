@@ -3,11 +3,13 @@
 use opus_core::{NodeId, OverlayId, Time};
 
 use super::{
+    held::Standing,
+    holders,
     replica::{Replica, Serving},
     router::{LocalReplica, Router},
     wire::RouteMessage,
 };
-use crate::ctx::Interest;
+use crate::{ctx::Interest, timer::Timer};
 
 impl Router<'_> {
     /// Handles the status of the local replica, or its end.
@@ -71,9 +73,24 @@ impl Router<'_> {
 
     /// Sends the status of the local replica, if there is one, to the root.
     pub(crate) fn register(&mut self, now: Time, overlay: OverlayId) {
-        if !self.defer_registration(now, overlay) {
+        if !holders::defer_registration(self, now, overlay) {
             self.send_registration(now, overlay);
         }
+    }
+
+    /// Repeats the registrations of all sites at `root`, which drops them with a connection.
+    pub(super) fn register_again_at(&mut self, now: Time, root: NodeId) {
+        let Some(watch) = self.services.held.roots.get_mut(&root) else {
+            return;
+        };
+
+        watch.next_heartbeat = now;
+        for site in self.services.held.sites.values_mut() {
+            if site.root() == Some(root) {
+                site.standing = Standing::Outdated;
+            }
+        }
+        self.ctx.timers.set_earliest(Timer::Holders, now);
     }
 
     pub(super) fn send_registration(&mut self, now: Time, overlay: OverlayId) {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use opus_core::{BoundedMap, NodeId, OverlayId, Time};
 
-use super::{holders::HeldSites, replica::Serving, route::ServiceRoute, wire::RouteMessage};
+use super::{held::HeldSites, replica::Serving, route::ServiceRoute, wire::RouteMessage};
 use crate::{
     cell::Cell,
     ctx::{Ctx, Interest},

@@ -8,6 +8,7 @@ use opus_model::Position;
 
 use super::{
     bypass::{CIRCUIT_TIMEOUT, LOOKUPS_MIN, WITNESS_CURSOR, WITNESS_TIMEOUT},
+    holders,
     replica::Replica,
     router::{Router, SETTLE_TIME},
     sample::Requester,
@@ -49,7 +50,7 @@ impl Router<'_> {
 
     /// Asks a new root at once, if clients wait for their first list.
     pub(crate) fn on_root_announced(&mut self, now: Time, overlay: OverlayId) {
-        self.review_site(now, overlay);
+        holders::review_site(self, now, overlay);
         let route = self.services.routes.get(&overlay);
         if route.is_some_and(|it| it.replicas().next().is_none()) {
             self.subscribe_upstream(now, overlay);

@@ -1,4 +1,4 @@
-//! A gateway in front of shared servers: gRPC, WebDAV's methods, slow answers and routing.
+//! A gateway in front of shared servers: gRPC, unusual methods, slow answers and routing.
 
 use std::{convert::Infallible, time::Duration};
 

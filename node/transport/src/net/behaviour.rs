@@ -375,6 +375,17 @@ fn site_of(
     opus_swarm::Behaviour::new(site, clock, config)
 }
 
+/// The lanes of the content transfer hold a whole window of pieces.
+fn spread_of(
+    mut config: opus_swarm::Config,
+    clock: Clock,
+    rng: opus_core::Rng,
+) -> opus_swarm::Behaviour<Spread> {
+    config.lane_bytes_max = 2 * opus_fetch::WINDOW_BYTES_MAX;
+    config.lane_messages_max = 1_024;
+    opus_swarm::Behaviour::new(Spread::new(config.local, rng), clock, config)
+}
+
 fn reach_of(
     me: PeerId,
     options: &NetOptions,

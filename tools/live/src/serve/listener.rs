@@ -5,7 +5,7 @@ use std::{borrow::Borrow, convert::Infallible, io, net::SocketAddr, sync::Arc, t
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Method, Version};
-use opus_http::{Arrival, Dialect, Port, Responder, Terms};
+use opus_http::{Dialect, Port, Reception, Responder, Terms};
 use opus_tls::Certificate;
 use socket2::{Domain, Type};
 use tokio::{
@@ -124,12 +124,12 @@ impl<H: Handler> Port for ViewerPort<H> {
         self.options.limits.total_max
     }
 
-    fn arrival(&self, _: &TcpStream, from: SocketAddr) -> Arrival {
+    fn arrival(&self, _: &TcpStream, from: SocketAddr) -> Reception {
         // Closing at once lets a player try the next relay without a timeout.
         self.options
             .limits
             .check(from.ip())
-            .map_or(Arrival::Refused, Arrival::Queued)
+            .map_or(Reception::Refused, Reception::Queued)
     }
 
     async fn serve(self: Arc<Self>, stream: TcpStream, from: SocketAddr) -> io::Result<()> {

@@ -107,7 +107,7 @@ pub(in crate::runtime) fn is_private(ip: IpAddr) -> bool {
 /// The addresses for a gateway's visitors: the public ones, else the private ones, else loopback.
 pub fn widest_ips(ips: impl IntoIterator<Item = IpAddr>) -> Vec<IpAddr> {
     let narrowness = |ip: &IpAddr| (ip.is_loopback(), is_private(*ip));
-    let mut ips = unique(ips.into_iter());
+    let mut ips = unique(ips);
     let widest = ips.iter().map(narrowness).min();
     ips.retain(|ip| Some(narrowness(ip)) == widest);
     ips

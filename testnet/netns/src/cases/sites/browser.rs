@@ -104,7 +104,7 @@ fn write_site() -> anyhow::Result<()> {
 
 /// The times until the load event in a new browser: with an empty cache, and with a full one.
 async fn visit_twice(bed: &Bed, url: &str, flag: &str) -> anyhow::Result<[Duration; 2]> {
-    let bench = Bench::new();
+    let bench = Bench::new("opus-node");
     let mut browser = Chromium::start_by(&bench, bed.program("v", "sh".as_ref())?, &[flag]).await;
     let mut times = [Duration::ZERO; 2];
     for time in &mut times {

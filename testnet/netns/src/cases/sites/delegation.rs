@@ -38,7 +38,8 @@ pub(in crate::cases) async fn three(bed: &mut Bed, limit: Duration) -> anyhow::R
     }
     deploy(bed).await?;
 
-    let _root = start_root(bed, &add_all(bed, "http", "").await?).await?;
+    let records = add_all(bed, "http", "").await?;
+    let _root = start_root(bed, &records).await?;
     // Unbound chooses at random, so each validation may arrive at any gateway.
     let of_authority = start_resolver(bed, "ca", UNBOUND, 53, 0).await?;
     let _pebble = start_pebble(bed, &of_authority).await?;
