@@ -68,7 +68,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// Defaults: 256 messages and 256 KiB per lane, 4,096 wanted peers, 3 s linger, and a ban at
+    /// Defaults: 256 messages and 256 KiB per lane, 4,096 wanted peers, 5 s linger, and a ban at
     /// 100 points, which decay in 10 minutes.
     pub fn new(local: NodeId) -> Self {
         Self {
@@ -76,7 +76,7 @@ impl Config {
             lane_messages_max: 256,
             lane_bytes_max: 256 << 10,
             wanted_peers_max: 4_096,
-            linger: Duration::from_secs(3),
+            linger: crate::opens::LINGER,
             ban_score: 100,
             fade: Duration::from_secs(6),
             direct_only: false,

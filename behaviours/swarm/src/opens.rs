@@ -1,11 +1,15 @@
 //! The rate at which a peer may open substreams of one protocol on one connection.
 
+use std::time::Duration;
+
 use opus_core::Bucket;
 
 use crate::Clock;
 
-/// Seconds after which an honest peer may reopen a substream: it retries with a growing delay.
-const REOPEN_S: u32 = 5;
+/// Seconds after which an honest peer may reopen a substream. Released nodes close theirs then.
+const REOPEN_S: u32 = 3;
+/// Time for which an idle substream stays open. Released nodes ban a peer that reopens sooner.
+pub(crate) const LINGER: Duration = Duration::from_secs(5);
 /// Times that each substream may be opened without a pause: once, five retries, and a margin.
 const BURST: u32 = 8;
 
@@ -34,7 +38,6 @@ impl Opens {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
 
     use super::*;
 
@@ -43,10 +46,22 @@ mod tests {
         let mut opens = Opens::new(1);
         assert_eq!((0..100).filter(|_| opens.take()).count(), 8);
         let mut taken = 0;
-        for _ in 0..100 {
-            tokio::time::advance(Duration::from_secs(3)).await;
+        for _ in 0..150 {
+            tokio::time::advance(Duration::from_secs(2)).await;
             taken += u32::from(opens.take());
         }
         assert_eq!(taken, 300 / REOPEN_S);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn peer_that_reopens_after_each_linger_stays_within_the_rate() {
+        let of_releases = Duration::from_secs(3);
+        for linger in [of_releases, LINGER] {
+            let mut opens = Opens::new(1);
+            for _ in 0..1_000 {
+                tokio::time::advance(linger).await;
+                assert!(opens.take());
+            }
+        }
     }
 }
