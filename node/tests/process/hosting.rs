@@ -393,7 +393,7 @@ async fn volunteer_learns_of_a_weak_sandbox_and_a_broken_one_holds_only_sites() 
 
     deny_call(libc::SYS_capset);
     let _volunteer = bench.join("b", &owner, HOSTING).await;
-    let output = bench.fails(DEPLOY, 0, "the sandbox does not start").await;
+    let output = bench.fails(DEPLOY, 0, "cannot drop root privileges").await;
     assert_has(&errors(&output), "must stay online");
     assert!(get(&bench, "b", "", "/").await.ends_with(b"hello"));
 

@@ -99,7 +99,7 @@ cases! {
         "20 times the load brings a site's replica there; no request fails, even in an update";
     "site-cold", 90, sites::cold,
         "20 visitors of a cold file of 100 MB cost the homes 1.1 uploads, at 1 % loss";
-    "site-many", 900, sites::many,
+    "site-many", 300, sites::many,
         "one volunteer holds 500 sites within 100 MiB, and within 2 kB/s when idle";
     "site-page", 3, sites::browser::page,
         "Chromium loads 60 assets at 80 ms within 1.1 times the time of nginx";

@@ -36,6 +36,11 @@ impl Site {
         self.ctx.directory.find(app).map(|known| known.app.overlay)
     }
 
+    /// The full name of the application with this overlay.
+    pub fn name_of(&self, overlay: OverlayId) -> Option<&AppRef> {
+        Some(&self.ctx.directory.get(overlay)?.app.app)
+    }
+
     /// Returns the pinned names and the other state that the node must store besides the specs.
     pub fn local_directory(&self) -> LocalDirectory {
         self.ctx.directory.local()

@@ -31,7 +31,6 @@ pub(super) struct HeldSite {
     pub(super) root: Option<(NodeId, u64)>,
     pub(super) standing: Standing,
     pub(super) asked_at: Time,
-    pub(super) registered_at: Time,
     /// Takeovers since another root last answered.
     pub(super) takeovers: u32,
     pub(super) next_takeover: Time,
@@ -53,6 +52,8 @@ pub(super) struct RootWatch {
     pub(super) next_heartbeat: Time,
     /// The last heartbeat that has named the site with the longest wait.
     pub(super) rotated_at: Time,
+    /// The last registration of any site.
+    pub(super) registered_at: Time,
     /// The root counts as dead unless it answers by this time.
     pub(super) deadline: Option<Time>,
 }

@@ -24,7 +24,7 @@ use crate::{
 };
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
-/// Time after which a heartbeat also carries the registration, for the node's position.
+/// Time after which one site registers again, with the node's position.
 const POSITION_INTERVAL: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time after which an unanswered request is repeated.
@@ -167,16 +167,14 @@ pub(crate) fn on_holders_timer(router: &mut Router<'_>, now: Time) {
 /// Sends the heartbeat for `root`, if one is due.
 fn take_turn(router: &mut Router<'_>, now: Time, overlay: OverlayId, root: &Contact) -> Option<()> {
     let watch = router.services.held.roots.get_mut(&root.id);
-    watch
-        .filter(|watch| watch.next_heartbeat <= now)?
-        .rotated_at = now;
-    send_heartbeat(router, now, overlay, root);
+    let watch = watch.filter(|watch| watch.next_heartbeat <= now)?;
+    watch.rotated_at = now;
 
     let site = router.services.held.sites.get_mut(&overlay)?;
-    if now.since(site.registered_at) >= POSITION_INTERVAL {
-        site.registered_at = now;
-        router.send_registration(now, overlay);
+    if site.standing == Standing::Confirmed && now.since(watch.registered_at) >= POSITION_INTERVAL {
+        site.standing = Standing::Outdated;
     }
+    send_heartbeat(router, now, overlay, root);
     Some(())
 }
 
@@ -259,7 +257,7 @@ fn follow(
         || site.standing == Standing::Sent && now.since(site.asked_at) >= HEARTBEAT_INTERVAL;
     if is_due && router.ctx.is_connected(root.id) && held.steps.take(now) {
         site.standing = Standing::Sent;
-        site.registered_at = now;
+        watch.registered_at = now;
         if router.services.replicas.contains_key(&overlay) {
             router.send_registration(now, overlay);
         } else {

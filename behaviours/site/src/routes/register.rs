@@ -90,7 +90,11 @@ impl Router<'_> {
                 site.standing = Standing::Outdated;
             }
         }
-        self.ctx.timers.set_earliest(Timer::Holders, now);
+
+        // A root that closes each connection must not be dialled without a pause.
+        if self.ctx.is_connected(root) {
+            self.ctx.timers.set_earliest(Timer::Holders, now);
+        }
     }
 
     pub(super) fn send_registration(&mut self, now: Time, overlay: OverlayId) {

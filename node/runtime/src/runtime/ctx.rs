@@ -145,9 +145,9 @@ impl RuntimeCtx {
     }
 
     pub(super) fn name_of(&self, app: OverlayId) -> String {
-        let mut apps = self.site().apps();
-        let known = apps.find(|row| row.app.overlay == app);
-        known.map_or_else(|| format!("{app:?}"), |row| row.app.app.to_string())
+        self.site()
+            .name_of(app)
+            .map_or_else(|| format!("{app:?}"), ToString::to_string)
     }
 
     pub(super) fn book(&self) -> &AddressBook {

@@ -253,8 +253,9 @@ fn hosts_others(ctx: &RuntimeCtx) -> bool {
 
 /// `name.owner`, or the overlay's number if the node has no spec of it.
 fn app_name(ctx: &RuntimeCtx, overlay: OverlayId) -> String {
-    let row = ctx.site().apps().find(|row| row.app.overlay == overlay);
-    row.map_or_else(|| format!("#{overlay:?}"), |row| row.app.app.to_string())
+    ctx.site()
+        .name_of(overlay)
+        .map_or_else(|| format!("#{overlay:?}"), ToString::to_string)
 }
 
 const fn why_of(duty: Participation) -> SendReason {

@@ -9,6 +9,7 @@ use anyhow::{Context, ensure};
 use opus_harness::{errors, noise, printed, scaled};
 use tokio::{
     process::Child,
+    task::JoinSet,
     time::{Instant, sleep, timeout},
 };
 
@@ -63,22 +64,32 @@ pub(super) async fn cold(bed: &mut Bed, limit: Duration) -> anyhow::Result<Durat
 
 /// One volunteer holds 500 sites. Returns the time of their deployment.
 pub(super) async fn many(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
+    const AT_ONCE: usize = 20;
     const IDLE_TIME: Duration = Duration::from_secs(60);
 
     start(bed, &[0]).await?;
     let [holder, other] = HOLDERS;
     bed.stop(other).await?;
     let begun = Instant::now();
-    for site in 0..500 {
-        fs::write(directory(OWNER).join("www/index.html"), site.to_string())?;
-        let printed = bed
-            .opus(
-                OWNER,
-                &format!("--json deploy www --name s{site} --copies 1 --socket socket"),
-            )
-            .await?;
-        ensure!(printed.contains("\"holders\": 1"), "{printed}");
-        ensure!(begun.elapsed() < scaled(limit), "only {site} sites");
+    for first in (0..500).step_by(AT_ONCE) {
+        let mut commands = JoinSet::new();
+        for site in first..first + AT_ONCE {
+            let folder = directory(OWNER).join(format!("s{site}"));
+            fs::create_dir(&folder)?;
+            fs::write(folder.join("index.html"), site.to_string())?;
+            let line = format!("--json deploy s{site} --name s{site} --copies 1 --socket socket");
+            commands.spawn(bed.command(OWNER, &line)?.output());
+        }
+
+        for output in commands.join_all().await {
+            let output = output?;
+            ensure!(
+                printed(&output).contains("\"holders\": 1"),
+                "after {first} sites: {}",
+                errors(&output)
+            );
+        }
+        ensure!(begun.elapsed() < scaled(limit), "only {first} sites");
     }
     let took = begun.elapsed();
 
@@ -108,6 +119,7 @@ pub(super) async fn many(bed: &mut Bed, limit: Duration) -> anyhow::Result<Durat
     let mib: u64 = shell(bed, holder, &peak).await?.parse()?;
 
     let result = format!("{mib} MiB; idle: {rate} B/s in and out, {busy:.3} cores");
+    bed.ensure_no_ban()?;
     ensure!(mib <= 100 && rate <= 2_000, result);
     bed.note(result);
     Ok(took)
@@ -127,6 +139,10 @@ async fn start(bed: &mut Bed, delays_ms: &[u64]) -> anyhow::Result<()> {
         bed.net.set_upload(name, Some(UPLOAD_KBIT))?;
     }
     bed.start_all().await?;
+    // A new network has no relay at first (docs/reference/misses.md).
+    for host in HOLDERS.into_iter().chain([OWNER]) {
+        bed.relayed(host, PATIENCE).await?;
+    }
 
     for host in HOLDERS {
         bed.opus(host, "limit --hosting all --socket socket")
@@ -143,9 +159,12 @@ const fn line(delay_ms: u64) -> Line {
     }
 }
 
-async fn deploy(bed: &Bed) -> anyhow::Result<String> {
-    bed.opus(OWNER, "deploy www --name site --socket socket")
-        .await
+async fn deploy(bed: &Bed) -> anyhow::Result<()> {
+    let printed = bed
+        .opus(OWNER, "--json deploy www --name site --socket socket")
+        .await?;
+    ensure!(printed.contains("\"holders\": 2"), "{printed}");
+    Ok(())
 }
 
 /// Adds a public host that runs no node.

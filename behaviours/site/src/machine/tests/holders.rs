@@ -79,8 +79,8 @@ fn idle_sites_share_one_heartbeat_and_stay_listed() {
 
     net.run_for(Duration::from_secs(120));
 
-    // Every 3 s, each of two holders has a heartbeat, its answer and a registration.
-    assert!(sent.get() < 260, "{sent:?}");
+    // Each of two holders has two messages every 3 s, and three more every 30 s.
+    assert!(sent.get() < 200, "{sent:?}");
     assert_listed(&mut net, &overlays, &[0, 1, 2]);
 }
 

@@ -85,6 +85,7 @@ pub(in crate::cases) async fn three(bed: &mut Bed, limit: Duration) -> anyhow::R
         bind.max(unbound) < limit,
         "visits failed after {bind:?} and {unbound:?}"
     );
+    bed.ensure_no_ban()?;
     Ok(bind.max(unbound))
 }
 
