@@ -174,8 +174,12 @@ fn delegation(new: &NewGateway, node: opus_core::NodeId, addresses: &[String]) -
 
     let mut records = Vec::new();
     for host in [&new.url.host].into_iter().chain(&new.redirect_from) {
-        let server = crate::names::server_name(node, host);
-        records.push(format!("{host}. IN NS {server}"));
+        // The parent zone has other records too, so it lists the gateways itself.
+        let mut server = format!("{host}.");
+        if !new.url.host.ends_with(&format!(".{host}")) {
+            server = crate::names::server_name(node, host);
+            records.push(format!("{host}. IN NS {server}"));
+        }
         for ip in &ips {
             records.push(format!(
                 "{server} IN {} {ip}",

@@ -429,9 +429,12 @@ async fn check_host(host: &VirtualHost) -> Check {
 fn unbound(gate: &Gate, port: u16, error: &io::Error) -> Check {
     let fix = if error.kind() == io::ErrorKind::PermissionDenied {
         let lowest = port.min(80);
-        &format!(
-            "use a port from 1024 on, or: sudo sysctl net.ipv4.ip_unprivileged_port_start={lowest}"
-        )
+        let other = if port == 53 {
+            "omit --dns"
+        } else {
+            "use a port from 1024 on"
+        };
+        &format!("{other}, or: sudo sysctl net.ipv4.ip_unprivileged_port_start={lowest}")
     } else {
         "stop the program or the gateway that has the port, or choose another port"
     };

@@ -1,6 +1,6 @@
 //! `_redirects`: lines of the form `FROM TO [STATUS[!]]`. The first one that matches applies.
 
-use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use super::{
     RuleError, check_count, parse_lines,
@@ -57,8 +57,7 @@ impl Redirects {
         has_file: bool,
     ) -> Option<Redirection> {
         let mut rules = self.0.iter().filter(|rule| rule.is_forced || !has_file);
-        let (rule, captures) = rules.find_map(|rule| Some((rule, rule.from.matches(url)?)))?;
-        rule.apply(&captures, url, query)
+        rules.find_map(|rule| rule.apply(&rule.from.matches(url)?, url, query))
     }
 
     /// The line and the path of each redirect that a file of this path would override.
@@ -121,7 +120,12 @@ impl RedirectRule {
 
         // `/a /a/` also matches its own target.
         let is_redirect = (300..400).contains(&self.status);
-        if is_redirect && target.strip_prefix('/') == Some(url.path) {
+        if is_redirect
+            && percent_decode_str(&target)
+                .decode_utf8_lossy()
+                .strip_prefix('/')
+                == Some(url.path)
+        {
             return None;
         }
 

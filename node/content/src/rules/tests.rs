@@ -172,3 +172,26 @@ fn oversized_file_is_refused_where_it_exceeds_its_limit() {
         );
     }
 }
+
+#[test]
+fn rule_skips_its_own_target_and_escapes_stay_text() {
+    let rules =
+        Redirects::parse("/é /é/\n/é/* /app 200\n/Help%3AContents /help".as_bytes()).unwrap();
+    for (path, expected) in [
+        ("é", Some("/%C3%A9/")),
+        ("é/", Some("/app")),
+        ("Help:Contents", Some("/help")),
+        ("Helpdesk", None),
+    ] {
+        let found = rules.apply(
+            Visited {
+                is_tls: false,
+                host: "a",
+                path,
+            },
+            None,
+            false,
+        );
+        assert_eq!(found.map(|found| found.target).as_deref(), expected);
+    }
+}

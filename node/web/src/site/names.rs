@@ -31,43 +31,70 @@ pub(super) fn hash_in(path: &str) -> NameHash {
     }
 
     let is_code = matches!(extension, "js" | "mjs" | "cjs" | "css" | "wasm");
+    let in_assets = folder.split('/').any(|name| name == "assets");
     if HASHED_FOLDERS.iter().any(|folder| path.contains(folder))
         || is_code && folder.ends_with("_nuxt")
-        || stem
-            .split(['.', '-', '_'])
-            .any(|word| word.len() >= HASH_LETTERS && is_hexadecimal(word, is_code))
     {
         return NameHash::Certain;
     }
 
-    let last = stem.rsplit_once(['.', '-']).map_or("", |(_, word)| word);
-    if is_code && last.len() >= SHORT_HASH_LETTERS && is_hexadecimal(last, false) {
-        return NameHash::Possible;
-    }
+    let in_words = stem
+        .split(['.', '-', '_'])
+        .map(|word| hash_in_word(word, is_code));
+    let at_ends = stem
+        .match_indices('.')
+        .map(|(end, _)| &stem[..end])
+        .chain([stem])
+        .map(|start| hash_at_end(start, is_code, in_assets));
+    let found = in_words.chain(at_ends).max().unwrap_or(NameHash::Absent);
 
-    // Vite, Rollup and esbuild end a name with eight letters of a larger alphabet.
+    // Records and photos are named by an id that stays when they change.
+    let is_id = !is_code
+        && (stem.bytes().all(|byte| byte.is_ascii_alphanumeric())
+            || stem
+                .split('-')
+                .map(str::len)
+                .rev()
+                .take(4)
+                .eq([12, 4, 4, 4]));
+    if is_id {
+        found.min(NameHash::Possible)
+    } else {
+        found
+    }
+}
+
+fn hash_in_word(word: &str, is_code: bool) -> NameHash {
+    let is_mixed = is_code
+        && word.contains(|letter: char| letter.is_ascii_digit())
+        && count_changes(word.as_bytes()) >= 2;
+    match word.len() {
+        HASH_LETTERS.. if is_hexadecimal(word, is_code) => NameHash::Certain,
+        SHORT_HASH_LETTERS.. if is_mixed || is_hexadecimal(word, false) => NameHash::Possible,
+        _ => NameHash::Absent,
+    }
+}
+
+/// Vite, Rollup and esbuild end a name with eight letters of a larger alphabet.
+fn hash_at_end(stem: &str, is_code: bool, in_assets: bool) -> NameHash {
     let Some((before @ ([] | [.., b'-' | b'.']), word)) =
         stem.as_bytes().split_last_chunk::<HASH_LETTERS>()
     else {
         return NameHash::Absent;
     };
+
     let changes = count_changes(word);
-    let is_from_esbuild = is_code
-        && before.ends_with(b"-")
-        && word
-            .iter()
-            .all(|byte| matches!(byte, b'A'..=b'Z' | b'2'..=b'7'));
-    let is_from_vite = is_code
-        && folder.ends_with("assets")
-        && before.ends_with(b"-")
-        && word[1..].iter().any(u8::is_ascii_uppercase);
+    let has_capital = word[1..].iter().any(u8::is_ascii_uppercase);
+    let is_base32 = word
+        .iter()
+        .all(|byte| matches!(byte, b'A'..=b'Z' | b'2'..=b'7'));
+    let is_chunk = is_code && before.ends_with(b"-");
+    let is_random = !before.is_empty() && changes >= if is_code { 3 } else { 4 };
     if word.contains(&b'.') {
         NameHash::Absent
-    } else if changes >= if is_code { 3 } else { 4 } || is_from_vite || is_from_esbuild {
+    } else if is_random || is_chunk && (is_base32 || in_assets && has_capital) {
         NameHash::Certain
-    } else if (changes >= 1 || word[1..].iter().any(u8::is_ascii_uppercase))
-        && (is_code || folder.ends_with("assets"))
-    {
+    } else if is_chunk && in_assets || (changes >= 1 || has_capital) && (is_code || in_assets) {
         NameHash::Possible
     } else {
         NameHash::Absent
@@ -156,13 +183,17 @@ mod tests {
     fn hashes_of_bundlers_differ_from_dates_and_words() {
         let certain = "a-1f3c9b2e.js main.3f2a1b9c.chunk.css.map app.11111111.js index-BxK3_a9Z.js \
                        assets/index-DiwrgTda.css chunk-5ZQXK7LM.js logo.6ce24c58.svg \
-                       _next/static/b/_buildManifest.js chunk-QXKLMBZA.js _nuxt/DlAUqKxy.js";
+                       _next/static/b/_buildManifest.js chunk-QXKLMBZA.js _nuxt/DlAUqKxy.js \
+                       index.md.BxK3_a9Z.lean.js";
+        let possible = "jquery.scrollTo.js app.3f9a2c1.js logo.3f9a2c.png i18nUtil.js \
+                        assets/index-qwhzkxpa.js dotnet.21mns4qp4i.wasm 507f1f77bcf86cd7.json \
+                        550e8400-e29b-41d4-a716-446655440000.png";
         let absent = "app.js report-20240101.pdf IMG_20240101a.jpg app-20240101.js a-1f3c9b2e.html \
                       jquery-3.7.1.min.js Roboto-SemiBold.woff2 icon-1024x768.png a-DSC01234.jpg \
-                      assets/app-settings.js 1f3c9b2e é";
+                      app-settings.js 1f3c9b2e é";
         for (paths, expected) in [
             (certain, NameHash::Certain),
-            ("jquery.scrollTo.js app.3f9a2c1.js", NameHash::Possible),
+            (possible, NameHash::Possible),
             (absent, NameHash::Absent),
         ] {
             for path in paths.split(' ') {
