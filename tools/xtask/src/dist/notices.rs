@@ -34,10 +34,22 @@ const FROM_ZIG: [(&str, &str); 3] = [
 pub(super) fn collect(root: &Path, target: &str) -> Result<Files> {
     // Works by the text of their licence, since many share one.
     let mut works: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for package in linked_crates(root, target)? {
+    let packages = linked_crates(root, target)?;
+    for package in &packages {
         let licence = package.license.as_deref().unwrap_or("see below");
         let title = format!("{} {} ({licence})", package.name, package.version);
-        for notice in of_crate(root, &package).with_context(|| title.clone())? {
+        // The file may be in another crate of the same repository.
+        let mut siblings = packages.iter().filter(|other| {
+            other.repository.is_some()
+                && other.repository == package.repository
+                && other.license == package.license
+        });
+        let notices = of_crate(root, package).or_else(|error| {
+            siblings
+                .find_map(|other| of_crate(root, other).ok())
+                .ok_or(error)
+        });
+        for notice in notices.with_context(|| title.clone())? {
             works.entry(notice).or_default().insert(title.clone());
         }
     }
