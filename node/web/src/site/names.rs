@@ -90,7 +90,7 @@ fn hash_at_end(stem: &str, is_code: bool, in_assets: bool) -> NameHash {
         .all(|byte| matches!(byte, b'A'..=b'Z' | b'2'..=b'7'));
     let is_chunk = is_code && before.ends_with(b"-");
     let is_random = !before.is_empty() && changes >= if is_code { 3 } else { 4 };
-    if word.contains(&b'.') {
+    if word.contains(&b'.') || before.is_empty() && word.contains(&b'-') {
         NameHash::Absent
     } else if is_random || is_chunk && (is_base32 || in_assets && has_capital) {
         NameHash::Certain
