@@ -59,7 +59,7 @@ fn review(site: &mut Site, now: Time, overlay: OverlayId) {
         }
         RootReview::Sign => sync::spread_own_address(&mut site.ctx, overlay),
         RootReview::Announce if is_holding_root => {
-            holders::take_root(&mut site.router(), now, overlay)
+            holders::take_root(&mut site.router(), now, overlay);
         }
         RootReview::Announce => site.if_member(overlay, Membership::announce_root),
     }
