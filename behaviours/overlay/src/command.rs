@@ -48,6 +48,11 @@ pub enum Command {
         /// Whether they are known to be nearby. Nearby members are measured first.
         near: bool,
     },
+    /// Requests an [`Event::Sample`], which follows at once.
+    Sample {
+        /// The overlay.
+        overlay: OverlayId,
+    },
     /// Names a member that has reserved a slot for this node. A running parent search tries it
     /// next.
     Try {
@@ -288,6 +293,14 @@ pub enum Event {
         /// The spanner neighbours, in ascending order; empty in a LAST tree.
         mesh: Vec<NodeId>,
     },
+    /// Answers a [`Command::Sample`].
+    Sample {
+        /// The overlay.
+        overlay: OverlayId,
+        /// At most 32 other members: the root, then the nearest half, then random ones. Only the
+        /// root may be known to be unreachable. Empty if this node is not a member.
+        members: Vec<SampledMember>,
+    },
     /// The member has no parent and has started a search.
     Unattached {
         /// The overlay.
@@ -343,6 +356,15 @@ pub enum Event {
         /// The cause.
         reason: Refusal,
     },
+}
+
+/// A member in an [`Event::Sample`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SampledMember {
+    /// Its id, and its address hint if known.
+    pub contact: Contact,
+    /// RTT to it in microseconds, if measured.
+    pub rtt_us: Option<u32>,
 }
 
 /// Reason for [`Event::Refused`].

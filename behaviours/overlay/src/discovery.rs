@@ -8,6 +8,7 @@ mod gossip;
 mod landmarks;
 mod pool;
 mod probing;
+mod sample;
 mod triangle;
 mod view;
 

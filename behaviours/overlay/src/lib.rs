@@ -119,7 +119,7 @@ pub mod wire;
 pub use crate::{
     command::{
         AvoidReason, Avoided, Capacity, Command, EdgeStatus, Event, Exploration, FlowProgress,
-        MeshStatus, OverlayKind, Refusal, Shape, StarvationStatus, Status,
+        MeshStatus, OverlayKind, Refusal, SampledMember, Shape, StarvationStatus, Status,
     },
     config::Config,
     machine::Overlay,

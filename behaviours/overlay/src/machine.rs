@@ -93,6 +93,7 @@ impl Overlay {
                 floor_us,
                 coordinate,
             } => self.on_measured(peer, rtt_us, floor_us, coordinate.map(Position::from)),
+            Command::Sample { overlay } => self.sample(overlay),
             Command::Try { overlay, parent } => {
                 self.on_member(overlay, |member, local| {
                     member.on_slot_reserved(local, parent);
@@ -145,6 +146,12 @@ impl Overlay {
         } else {
             self.joining = Some((overlay, capacity));
         }
+    }
+
+    fn sample(&mut self, overlay: OverlayId) {
+        let member = self.members.get_mut(&overlay);
+        let members = member.map_or_else(Vec::new, |member| member.sample(&mut self.local));
+        self.local.event(Event::Sample { overlay, members });
     }
 
     fn reprice(&mut self, change: impl FnOnce(&mut LocalPrices)) {

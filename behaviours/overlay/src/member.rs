@@ -11,9 +11,9 @@ mod tick;
 use opus_core::{Contact, NodeId, OverlayId};
 
 use crate::{
-    EdgeStatus, Event, OverlayKind, StarvationStatus, Status, census::Census, crowding::Crowding,
-    ctx::Ctx, discovery::Discovery, drift::Drift, failover::Failover, local::Local,
-    reversal::Reversals, schedule::Schedule, search::ParentSearch, shaping::Shaping,
+    EdgeStatus, Event, OverlayKind, SampledMember, StarvationStatus, Status, census::Census,
+    crowding::Crowding, ctx::Ctx, discovery::Discovery, drift::Drift, failover::Failover,
+    local::Local, reversal::Reversals, schedule::Schedule, search::ParentSearch, shaping::Shaping,
     spanner::Spanner, starvation::Starvation, sums::BranchSums, switch::Switches, tree::TreeState,
 };
 
@@ -114,6 +114,10 @@ impl Member {
                 is_starved,
             });
         }
+    }
+
+    pub(crate) fn sample(&mut self, local: &mut Local) -> Vec<SampledMember> {
+        self.discovery.sample(&mut Ctx::new(local, &mut self.tree))
     }
 
     pub(crate) const fn tree(&self) -> &TreeState {

@@ -10,6 +10,7 @@ mod hostile;
 mod price;
 mod refusals;
 mod retire;
+mod sample;
 mod shape;
 mod spanner;
 mod starvation;

@@ -146,6 +146,7 @@ impl Site {
                 };
                 self.on_edges(now, overlay, edges);
             }
+            opus_overlay::Event::Sample { .. } => {}
             opus_overlay::Event::Unattached { overlay } => {
                 self.log_overlay(overlay, "info", "is searching for a parent");
             }
