@@ -198,27 +198,18 @@ pub struct Capacity {
     pub leaf: bool,
     /// Upload that the search for a better parent may use.
     pub exploration: Exploration,
-    /// Present if uplinks shape the tree instead of the knob.
-    pub shape: Option<Shape>,
+    /// Present if the overlay limits the neighbours of its senders.
+    pub sender_limit: Option<SenderLimit>,
 }
 
-/// A member's part in a tree that is shaped by uplinks. Such an overlay has no spanner edges.
+/// The limit on the neighbours of senders. An overlay with this limit is a LAST, whatever its
+/// [`OverlayKind`], and its members prepare for the failure of their parents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shape {
+pub struct SenderLimit {
     /// Maximum number of neighbours of the root and of each member that `sends`.
-    pub sender_copies: u8,
+    pub copies: u8,
     /// Whether a local program sends.
     pub sends: bool,
-    /// Number of regular slots. The remaining ones, up to [`Capacity::cap`], are a reserve.
-    pub slots: u8,
-    /// The uplink in units of 100 kbit/s, at least [`Self::STRENGTH_MIN`]. Stronger members move
-    /// towards the root.
-    pub strength: u16,
-}
-
-impl Shape {
-    /// Lower values are reserved for members that are unfit to be parents.
-    pub const STRENGTH_MIN: u16 = 2;
 }
 
 /// Effort that an attached member spends on finding a better parent.
@@ -250,7 +241,7 @@ impl Capacity {
             keep: u8::MAX,
             leaf: false,
             exploration: Exploration::Full,
-            shape: None,
+            sender_limit: None,
         }
     }
 }

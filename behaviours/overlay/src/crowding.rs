@@ -84,6 +84,11 @@ impl Crowding {
         from: NodeId,
         offer: &ParentOffer,
     ) {
+        // Below a limited root, no tree may meet all bounds, and the exchanges would go on for good.
+        if cx.tree.limits_senders() {
+            return;
+        }
+
         let now = cx.local.now;
         let reported_us = offer.rtt_us.unwrap_or(u32::MAX);
         let rtt_us = cx

@@ -7,20 +7,13 @@ pub(crate) use self::choice::Choice;
 use crate::{
     Event, config,
     ctx::Ctx,
-    discovery::Discovery,
-    wire::{OfferKind, Pressure},
+    discovery::{Candidate, Discovery},
+    wire::Pressure,
 };
 
 /// Maximum number of switches to a costlier edge with less delay, per knob value. Edge reversals
 /// consider only cost, so without this limit the two could undo each other forever.
 const COSTLIER_SWITCHES_MAX: u8 = 2;
-
-/// In a shaped tree, a switch must shorten the RTT to the root by this much. Smaller gains are not
-/// worth a catch-up.
-const SHORTCUT_US_MIN: u32 = 80_000;
-
-/// The RTT that is as bad as one more level, where a frame waits about 60 ms for its turn.
-const LEVEL_US: u32 = 120_000;
 
 /// The state of a member's parent choice under the current knob.
 #[derive(Debug)]
@@ -45,9 +38,6 @@ impl Drift {
             return None;
         }
         let parent = tree.parent()?;
-        if tree.is_shaped() {
-            return shortcut(cx, discovery);
-        }
         let pressure = parent.pressure(local);
         let current = Attachment {
             direct_us: tree.direct_us()?,
@@ -66,7 +56,13 @@ impl Drift {
             weighs_delay: self.costlier_switches_left > 0,
             must_go: pressure == Pressure::Leave,
         };
-        let candidates = discovery.candidates(cx);
+        let mut candidates = discovery.candidates(cx);
+        if tree.limits_senders() {
+            // A full root makes no room for violators, and all of them would keep asking it.
+            let may_have_slot = |root: &Candidate| root.has_slot && !tree.has_single_branch();
+            candidates.retain(|other| other.id != tree.root().id || may_have_slot(other));
+        }
+
         let choice = choice::choose(&current, &candidates);
         if let Choice::Offer(id, _) = choice
             && candidates
@@ -89,24 +85,4 @@ impl Drift {
     pub(crate) const fn on_bound_met(&mut self) {
         self.reported_miss = false;
     }
-}
-
-/// In a shaped tree: chooses the free regular slot with the shortest path, at the member's own
-/// level or above. Such a switch makes no level weaker, so it does not undo the shaping.
-fn shortcut(cx: &Ctx<'_>, discovery: &Discovery) -> Option<Choice> {
-    let delay_max_us = cx.tree.delay_us().saturating_sub(SHORTCUT_US_MIN);
-    let weighed = discovery.candidates(cx).into_iter().filter_map(|it| {
-        let above = u32::try_from(discovery.peer(it.id)?.path.len()).ok()?;
-        let levels = u32::from(cx.tree.depth()).checked_sub(above + 1)?;
-        // A member of unknown position seems to be at the top, so its levels do not count yet.
-        let saved_us = if above == 0 { 0 } else { levels * LEVEL_US };
-        let delay_us = i64::from(it.delay_us) + i64::from(it.rtt_us) - i64::from(saved_us);
-        (it.has_slot && delay_us < delay_max_us.into()).then_some((delay_us, it))
-    });
-    let (_, best) = weighed.min_by_key(|(delay_us, it)| (!it.fresh, *delay_us, it.id))?;
-    Some(if best.fresh {
-        Choice::Offer(best.id, OfferKind::Cheaper)
-    } else {
-        Choice::Ask(best.id)
-    })
 }

@@ -1,4 +1,4 @@
-//! Preparations for the failure of a neighbour, in a tree that is shaped by uplinks.
+//! Preparations for the failure of a neighbour, in a tree that limits its senders.
 //!
 //! The node reports neighbours whose keepalives are overdue. Such a report may be false, so it
 //! closes no edge. A member searches while its parent is silent, and stays until another parent has
@@ -57,7 +57,7 @@ impl Failover {
         self.backups.retain(|backup| backup.contact.id != from);
         // A member that can feed several children reserves a slot that it does not advertise.
         let has_slot = position.slots > 0 || position.cap.is_none_or(|cap| cap > 1);
-        if !cx.tree.is_shaped() || !position.rooted || position.leaf || !has_slot {
+        if !cx.tree.limits_senders() || !position.rooted || position.leaf || !has_slot {
             return;
         }
         let rtt_us = cx.local.rtts.get(from).unwrap_or(position.delay_us);
@@ -81,7 +81,7 @@ impl Failover {
     pub(crate) fn on_heartbeat_timer(&mut self, cx: &mut Ctx<'_>, known: &mut Discovery) {
         self.forget_former(cx.tree);
         self.drop_unusable(cx);
-        let is_prepared = cx.tree.is_shaped() && cx.tree.explores();
+        let is_prepared = cx.tree.limits_senders() && cx.tree.explores();
         let Some(grandparent) = cx.tree.grandparent().filter(|_| is_prepared).cloned() else {
             return;
         };

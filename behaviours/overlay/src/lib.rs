@@ -42,8 +42,8 @@
 //!   first gives violators up to a quarter more slots.
 //! - **Capacity** (`tree/capacity.rs`). The node can lower a member's number of children at any
 //!   time, down to 0. Surplus children find a new parent before they leave.
-//! - **Shaped trees** (`shaping.rs`, `tree/shape.rs`, `tree/admission.rs`). With a [`Shape`],
-//!   senders have a fixed number of neighbours, and uplinks decide the levels instead of delays.
+//! - **Limited senders** (`tree/senders.rs`). With a [`SenderLimit`], the root and each sending
+//!   member have a fixed number of neighbours. Other members replace a child that cannot forward.
 //! - **Sums** (`census.rs`). The root learns the size, cost and delay penalty of the whole tree,
 //!   and a lower bound on the cost of the best tree.
 //!
@@ -104,7 +104,6 @@ mod reversal;
 mod rtt;
 mod schedule;
 mod search;
-mod shaping;
 pub mod spanner;
 mod starvation;
 mod sums;
@@ -119,7 +118,7 @@ pub mod wire;
 pub use crate::{
     command::{
         AvoidReason, Avoided, Capacity, Command, EdgeStatus, Event, Exploration, FlowProgress,
-        MeshStatus, OverlayKind, Refusal, SampledMember, Shape, StarvationStatus, Status,
+        MeshStatus, OverlayKind, Refusal, SampledMember, SenderLimit, StarvationStatus, Status,
     },
     config::Config,
     machine::Overlay,

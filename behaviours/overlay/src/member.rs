@@ -13,8 +13,8 @@ use opus_core::{Contact, NodeId, OverlayId};
 use crate::{
     EdgeStatus, Event, OverlayKind, SampledMember, StarvationStatus, Status, census::Census,
     crowding::Crowding, ctx::Ctx, discovery::Discovery, drift::Drift, failover::Failover,
-    local::Local, reversal::Reversals, schedule::Schedule, search::ParentSearch, shaping::Shaping,
-    spanner::Spanner, starvation::Starvation, sums::BranchSums, switch::Switches, tree::TreeState,
+    local::Local, reversal::Reversals, schedule::Schedule, search::ParentSearch, spanner::Spanner,
+    starvation::Starvation, sums::BranchSums, switch::Switches, tree::TreeState,
 };
 
 /// This node as a member of one overlay.
@@ -31,7 +31,6 @@ pub(crate) struct Member {
     failover: Failover,
     starvation: Starvation,
     crowding: Crowding,
-    shaping: Shaping,
     census: Census,
     /// Present in an overlay with many senders.
     spanner: Option<Spanner>,
@@ -76,7 +75,6 @@ impl Member {
             failover: Failover::default(),
             starvation: Starvation::default(),
             crowding: Crowding::new(),
-            shaping: Shaping::default(),
             census: Census::default(),
             spanner: match kind {
                 OverlayKind::Last { .. } => None,
@@ -95,11 +93,7 @@ impl Member {
             spanner.apply_capacity(&mut Ctx::new(local, &mut self.tree));
         }
         self.tree.update_evictions(local);
-        let is_busy = self.is_busy();
-        let is_reshaped = self
-            .shaping
-            .update(&mut Ctx::new(local, &mut self.tree), is_busy);
-        if is_reshaped || self.reported.capacity != self.tree.capacity_report(local) {
+        if self.reported.capacity != self.tree.capacity_report(local) {
             self.send_up(local);
         }
         let switches = self.tree.version().wrapping_sub(version);

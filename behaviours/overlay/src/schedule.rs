@@ -115,10 +115,8 @@ impl Schedule {
     /// Ticks between two gossip rounds. A home can measure few of the members that gossip names, so
     /// it uses the longest interval as soon as it is within its bound.
     pub(crate) fn gossip_interval(&self, cx: &Ctx<'_>) -> u32 {
-        let is_settled_home = cx.local.hint.router().is_some()
-            && !self.is_early()
-            && !cx.tree.violates()
-            && !cx.tree.is_shaped();
+        let is_settled_home =
+            cx.local.hint.router().is_some() && !self.is_early() && !cx.tree.violates();
         if is_settled_home {
             return 1 << GOSSIP_DOUBLINGS_MAX;
         }

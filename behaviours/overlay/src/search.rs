@@ -7,7 +7,7 @@
 //! Later rounds also try members from the view and the pool. The pause between rounds doubles from
 //! 1 s to 8 s, and rises to 60 s after a quarter of an hour.
 //!
-//! In a tree that is shaped by uplinks, the loss of a parent makes the first rounds *urgent*. They
+//! In a tree that limits its senders, the loss of a parent makes the first rounds *urgent*. They
 //! start with the backups of [`crate::failover`], wait for no busy member, and follow each other
 //! closely. Their offers need no claim, so a loop can form until the new paths have spread.
 

@@ -206,8 +206,8 @@ impl Starvation {
             self.arrivals.silence_min()
         };
         let expects_frames = self.arrivals.steady_reports >= STEADY_REPORTS && silence <= ASKS_FOR;
-        // Only a shaped tree keeps a connection to the grandparent.
-        let interval = if cx.tree.is_shaped() || self.has_evidence(now) {
+        // Only a tree with failover keeps a connection to the grandparent.
+        let interval = if cx.tree.limits_senders() || self.has_evidence(now) {
             ASK_INTERVAL
         } else {
             ASK_INTERVAL.max(silence / 2)
@@ -219,7 +219,7 @@ impl Starvation {
             || (expects_frames
                 && (silence >= silence_min || cx.tree.feed().missed() >= MISSED_POINTS))
             || (expects_frames
-                && cx.tree.is_shaped()
+                && cx.tree.limits_senders()
                 && now.since(self.asked_at) >= config::HEARTBEAT);
         if has_doubts && now.since(self.asked_at) >= interval && cx.tree.explores() {
             self.asked_at = now;

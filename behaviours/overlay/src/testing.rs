@@ -13,9 +13,9 @@ use crate::{
     },
     wire::{
         Applicant, Body, BranchShape, Climb, Down, ENTRIES_MAX, Fall, Gossip, GossipEntry,
-        HINTED_HOPS, HINTS_MAX, HOPS_FLIPPED_MAX, HOPS_MAX, Heartbeat, Hop, Invitation, LEVELS_MAX,
-        Leave, LeaveReason, Need, OfferKind, ParentOffer, Pressure, Purpose, Reason, Reversal,
-        SwitchClaim, SwitchDecision, SwitchReply, TreePosition, TreeShape, Turn, Up,
+        HINTED_HOPS, HINTS_MAX, HOPS_FLIPPED_MAX, HOPS_MAX, Heartbeat, Hop, LEVELS_MAX, Leave,
+        LeaveReason, Need, OfferKind, ParentOffer, Pressure, Purpose, Reason, Reversal,
+        SwitchClaim, SwitchDecision, SwitchReply, TreePosition, Turn, Up,
     },
 };
 
@@ -183,7 +183,7 @@ fn slack(draw: &mut Draw<'_>) -> i64 {
     }
 }
 
-fn gossip(draw: &mut Draw<'_>) -> Gossip {
+pub(crate) fn gossip(draw: &mut Draw<'_>) -> Gossip {
     let purpose = one(draw, &[Purpose::Exchange, Purpose::Ask, Purpose::Answer]);
     let me = standing(draw);
     let entry = |draw: &mut Draw<'_>| GossipEntry {
@@ -199,7 +199,6 @@ fn gossip(draw: &mut Draw<'_>) -> Gossip {
         rtt_us: draw.maybe(delay),
         me,
         entries: (0..count(draw, ENTRIES_MAX)).map(|_| entry(draw)).collect(),
-        invitation: draw.maybe(invitation).map(Box::new),
     }
 }
 
@@ -355,7 +354,6 @@ pub(crate) fn down(draw: &mut Draw<'_>) -> Down {
             load_percent: draw.maybe(Draw::any),
         }),
         evicts: draw.flag(),
-        shape: draw.maybe(tree_shape),
     };
     // A node sends either the path or the landmarks.
     if draw.is_longest() {
@@ -366,17 +364,6 @@ pub(crate) fn down(draw: &mut Draw<'_>) -> Down {
         }
     }
     down
-}
-
-fn tree_shape(draw: &mut Draw<'_>) -> TreeShape {
-    // Only members near the root name relatives, so these never accompany the longest path.
-    let has_relatives = !draw.is_longest();
-    TreeShape {
-        climbers: levels(draw),
-        has_vacancy: draw.flag(),
-        siblings: draw.contacts(if has_relatives { 5 } else { 0 }),
-        uncle: draw.maybe(Draw::contact).filter(|_| has_relatives),
-    }
 }
 
 fn branch_shape(draw: &mut Draw<'_>) -> BranchShape {
@@ -404,16 +391,6 @@ fn applicant(draw: &mut Draw<'_>) -> Applicant {
         branch: branch_shape(draw),
         members: draw.any(),
         depth: draw.any(),
-    }
-}
-
-fn invitation(draw: &mut Draw<'_>) -> Invitation {
-    Invitation {
-        host: draw.contact(),
-        depth_min: draw.any::<u8>() % 4,
-        depth_max: draw.any(),
-        strength_min: draw.any::<u16>() >> draw.below(16),
-        hops_left: draw.any(),
     }
 }
 
@@ -450,6 +427,5 @@ pub(crate) fn up(draw: &mut Draw<'_>) -> Up {
         direct_us: draw.maybe(delay),
         position: draw.maybe(position),
         version: draw.small(),
-        shape: draw.maybe(branch_shape),
     }
 }

@@ -11,7 +11,7 @@ mod price;
 mod refusals;
 mod retire;
 mod sample;
-mod shape;
+mod senders;
 mod spanner;
 mod starvation;
 mod switch;

@@ -3,7 +3,6 @@
 //! All parts of a membership read this state, and change it only through its methods. The methods
 //! for heartbeats, child slots and capacity limits are in the submodules of those names.
 
-mod admission;
 mod avoided;
 mod bound;
 mod capacity;
@@ -11,8 +10,7 @@ mod edges;
 mod feed;
 mod heartbeat;
 mod landmark_set;
-mod shape;
-mod shape_state;
+mod senders;
 mod slots;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,17 +18,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use opus_core::{Contact, NodeId, OverlayId, Time};
 use opus_model::Bearings;
 
+use self::{
+    avoided::AvoidList,
+    landmark_set::{LandmarkSet, bearing_key},
+    senders::SenderState,
+};
 pub(crate) use self::{
-    admission::Opening,
     bound::{Vantage, bound_us, tolerant_bound_us},
     edges::{Child, Parent},
     feed::Feed,
     heartbeat::PathUpdate,
-};
-use self::{
-    avoided::AvoidList,
-    landmark_set::{LandmarkSet, bearing_key},
-    shape_state::ShapeState,
 };
 use crate::{
     Exploration, OverlayKind,
@@ -65,8 +62,8 @@ pub(crate) struct TreeState {
     /// Incremented whenever the path that is sent to the children changes.
     path_serial: u32,
     limits: ChildLimits,
-    /// Present if uplinks shape the tree instead of the knob.
-    shape: Option<ShapeState>,
+    /// Present if the overlay limits the neighbours of its senders.
+    senders: Option<SenderState>,
     delivery: Delivery,
     landmarks: LandmarkSet,
     /// Snapshot for ranking the view, taken when the view is pruned.
@@ -136,7 +133,7 @@ impl TreeState {
                 surplus_since: None,
                 rate: None,
             },
-            shape: None,
+            senders: None,
             delivery: Delivery::default(),
             landmarks: LandmarkSet::default(),
             vantage: Vantage {
@@ -297,12 +294,7 @@ impl TreeState {
     }
 
     pub(crate) const fn is_spanner(&self) -> bool {
-        matches!(self.kind, OverlayKind::Spanner { .. }) && !self.is_shaped()
-    }
-
-    /// Whether uplinks shape the tree instead of the knob.
-    pub(crate) const fn is_shaped(&self) -> bool {
-        self.shape.is_some()
+        matches!(self.kind, OverlayKind::Spanner { .. }) && !self.limits_senders()
     }
 
     /// The knob in thousandths: alpha of a LAST, or k of a spanner.
@@ -314,16 +306,8 @@ impl TreeState {
 
     /// The factor of the tree's delay bound, in thousandths.
     pub(crate) const fn alpha_milli(&self) -> u32 {
-        if self.is_shaped()
-            || matches!(
-                self.limits.rate,
-                Some(Rate {
-                    is_backlog: true,
-                    ..
-                })
-            )
-        {
-            UNBOUNDED
+        if self.limits_senders() {
+            self.knob_milli()
         } else {
             alpha_milli(self.kind)
         }

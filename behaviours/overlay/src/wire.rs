@@ -8,16 +8,16 @@ use opus_core::{Contact, Hint, NodeId, OverlayId};
 use opus_model::{Bearings, Position};
 use serde::{Deserialize, Serialize};
 
+pub use self::applicant::{Applicant, BranchShape, LEVELS_MAX, Need};
 pub use self::limits::{
     ALPHA_MILLI, COVERED_MAX, DELAY_US_MAX, ENTRIES_MAX, HINTED_HOPS, HINTS_MAX, HOPS_FLIPPED_MAX,
     HOPS_MAX, RTT_US_MAX, SLACK_US_MAX, UNBOUNDED,
 };
-pub use self::shape::{Applicant, BranchShape, Invitation, LEVELS_MAX, Need, TreeShape};
 use crate::{price::Price, spanner::wire::MeshMessage, sums::BranchSums};
 
+mod applicant;
 mod check;
 mod limits;
-mod shape;
 
 /// A message for one overlay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,9 +73,6 @@ pub struct Gossip {
     pub me: TreePosition,
     /// At most [`ENTRIES_MAX`].
     pub entries: Vec<GossipEntry>,
-    /// In a shaped tree: an invitation that travels along the edges, in an unrequested answer.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub invitation: Option<Box<Invitation>>,
 }
 
 /// A member's position in the tree, as reported by that member.
@@ -194,7 +191,7 @@ pub struct ParentOffer {
     /// The sender has a parent, which asked it to leave.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub moving: bool,
-    /// Present in a shaped tree.
+    /// Present if the sender is stranded in an overlay that limits its senders.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub applicant: Option<Applicant>,
     /// The sender has just lost its parent, or the parent is silent. The switch needs no claim, and
@@ -365,9 +362,6 @@ pub struct Down {
     /// The parent cannot keep the receiver, which must search for another parent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub evicts: bool,
-    /// Present in a shaped tree.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub shape: Option<TreeShape>,
 }
 
 /// The rate of an overlay's frames, from which members compute how many children they can feed.
@@ -379,14 +373,13 @@ pub struct Rate {
     /// Whether it is based on frames that flow. Otherwise the root presumes it.
     #[serde(rename = "m")]
     pub measured: bool,
-    /// In a shaped tree: the part of each upload limit that regular slots use, in percent.
+    /// Only passed on for earlier releases: the part of each uplink to use, in percent.
     #[serde(rename = "l", default, skip_serializing_if = "Option::is_none")]
     pub load_percent: Option<u8>,
-    /// Whether the source has a backlog. This is then the highest rate that a tree can reach, and
-    /// the delay bound is suspended.
+    /// Only passed on for earlier releases: whether the source has a backlog.
     #[serde(rename = "k", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_backlog: bool,
-    /// Whether the tree is so large, or so slow, that unmeasured members should try their lines.
+    /// Whether unmeasured members of earlier releases should try their lines.
     #[serde(rename = "e", default, skip_serializing_if = "std::ops::Not::not")]
     pub wants_estimates: bool,
 }
@@ -449,9 +442,6 @@ pub struct Up {
     /// Whether the child's branch has a free slot although `slots` is 0.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub room: bool,
-    /// Present in a shaped tree.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub shape: Option<BranchShape>,
 }
 
 /// A notice that a tree edge is closed.

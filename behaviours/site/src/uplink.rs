@@ -8,19 +8,17 @@
 //! From 80 % of the limit, the node raises its link price. From 90 %, one child per heartbeat has
 //! to move to another parent.
 //!
-//! Trees with `delivery.sender_copies` carry bursts, and use less of each uplink (`shape.rs`). A
-//! complete flow with a backlog uses all of it (`backlog.rs`).
+//! Streams with `delivery.sender_copies` arrive in bursts, so their rate is a mean over many
+//! seconds.
 //!
 //! Limitations: rates are sampled once a second, so a stream that suddenly becomes much faster
 //! overloads weak relays for up to two seconds. The root trusts the limits that members report.
 
-mod backlog;
 mod divide;
 mod gauge;
 mod line;
 mod rate;
 mod reports;
-mod shape;
 mod share;
 mod shortage;
 mod upload;

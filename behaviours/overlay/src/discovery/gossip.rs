@@ -137,7 +137,6 @@ impl Discovery {
             rtt_us: cx.local.rtts.get(to),
             me: cx.tree.position(cx.local, to),
             entries,
-            invitation: None,
         };
         cx.send(to, Body::Gossip(Box::new(gossip)));
     }

@@ -100,7 +100,7 @@ fn has_nothing_to_gain(cx: &Ctx<'_>) -> bool {
         .tree
         .parent()
         .is_some_and(|parent| parent.cost_us(cx.local) < cx.local.jitter_us());
-    is_close && !cx.tree.violates() && !cx.tree.is_spanner() && !cx.tree.is_shaped()
+    is_close && !cx.tree.violates() && !cx.tree.is_spanner()
 }
 
 /// Measures the root, the grandparent and the parent, if their RTTs are missing or old.

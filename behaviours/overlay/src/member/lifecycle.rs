@@ -96,9 +96,6 @@ impl Member {
 
     /// Sends this node's new prices to the children. Other members learn them by gossip.
     pub(crate) fn on_prices_changed(&mut self, local: &mut Local) {
-        if self.tree.is_shaped() {
-            return;
-        }
         self.reconsider(local);
         self.tree.send_down_all(local);
     }

@@ -160,25 +160,19 @@ impl Member {
     pub(super) fn urgent_search(&self, local: &Local) -> ParentSearch {
         let root = self.tree.root().clone();
         let search = ParentSearch::for_orphan(None, self.tree.upper_ancestors(), root);
-        let mut first = self.failover.candidates(&self.tree);
-        first.splice(0..0, self.tree.uncle().cloned());
+        let first = self.failover.candidates(&self.tree);
         search.urgent(local.now, self.tree.parent_id(), first)
     }
 
     /// Drops the parent, if there is one, and starts a search that tries `suggested` first.
     pub(super) fn orphan(&mut self, local: &mut Local, suggested: Option<Contact>) {
         let root = self.tree.root().clone();
-        let parent = self.tree.parent_id().filter(|_| self.tree.is_shaped());
+        let parent = self.tree.parent_id().filter(|_| self.tree.limits_senders());
         // Without the root, no other member can help.
         let is_urgent = parent.is_some_and(|id| id != root.id || suggested.is_some());
         let failed = parent.filter(|&id| !local.connections.connected(id));
         let backups = self.failover.candidates(&self.tree);
-        let first = suggested
-            .iter()
-            .chain(self.tree.uncle())
-            .cloned()
-            .chain(backups)
-            .collect();
+        let first = suggested.iter().cloned().chain(backups).collect();
         let mut search = ParentSearch::for_orphan(suggested, self.tree.detach(), root);
         if is_urgent {
             search = search.urgent(local.now, failed, first);

@@ -1,6 +1,6 @@
 //! The improvement loop: ticks, gossip and measurements lead to parent switches and reversals.
 
-use opus_core::{Contact, NodeId};
+use opus_core::NodeId;
 use opus_model::Position;
 
 use super::Member;
@@ -11,7 +11,7 @@ use crate::{
     reversal,
     spanner::{MeshCtx, wire::MeshMessage},
     switch::SwitchRequest,
-    wire::{Gossip, OfferKind, Purpose, Reversal},
+    wire::{Gossip, Purpose, Reversal},
 };
 
 impl Member {
@@ -37,13 +37,6 @@ impl Member {
     }
 
     pub(crate) fn on_gossip(&mut self, local: &mut Local, from: NodeId, gossip: &Gossip) {
-        if let Some(invitation) = &gossip.invitation {
-            let is_busy = self.is_busy();
-            let cx = &mut Ctx::new(local, &mut self.tree);
-            let host = self.shaping.on_invitation(cx, from, invitation, is_busy);
-            self.climb(local, host);
-            return;
-        }
         self.discovery.on_gossip_sender(local, from, gossip);
         let cx = &mut Ctx::new(local, &mut self.tree);
         self.failover.on_position(cx, from, &gossip.me);
@@ -85,11 +78,6 @@ impl Member {
         } else if !self.has_edge(peer) {
             self.forget(local, peer);
         }
-        let is_ready = rtt_us.is_some() && !self.is_busy();
-        let host = self
-            .shaping
-            .on_measured(&mut Ctx::new(local, &mut self.tree), peer, is_ready);
-        self.climb(local, host);
         if self.search.is_some() {
             self.drive_search(local, |search, cx, known| {
                 search.on_measured(cx, known, peer, rtt_us.is_some())
@@ -161,14 +149,6 @@ impl Member {
                 self.offer(local, SwitchRequest::new(id, kind, delay_us));
             }
             Some(Choice::Stuck) | None => {}
-        }
-    }
-
-    /// Sends an offer to the host of an invitation, if there is one.
-    fn climb(&mut self, local: &mut Local, host: Option<Contact>) {
-        if let Some(host) = host {
-            self.discovery.remember(local.now, &host);
-            self.offer(local, SwitchRequest::new(host.id, OfferKind::Orphan, None));
         }
     }
 

@@ -132,7 +132,7 @@ impl Switches {
             Err(Reason::Busy)
         } else if !cx.tree.is_rooted(cx.local) {
             Err(Reason::NoRoot)
-        } else if !cx.tree.is_shaped() && is_stale(cx.tree.delay_us(), claim.seen_us) {
+        } else if is_stale(cx.tree.delay_us(), claim.seen_us) {
             Err(Reason::Stale)
         } else {
             Ok(())

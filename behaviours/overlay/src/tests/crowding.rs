@@ -25,11 +25,11 @@ fn star(members: usize, config: Config) -> World {
 
 fn limit(world: &mut World, member: usize, cap: u8, keep: u8) {
     let capacity = Capacity {
+        sender_limit: None,
         cap,
         keep,
         leaf: false,
         exploration: Exploration::Full,
-        shape: None,
     };
     let overlay = OVERLAY;
     world.command(member, Command::Cap { overlay, capacity });

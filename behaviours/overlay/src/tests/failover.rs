@@ -1,40 +1,34 @@
-//! Reports of silent neighbours in a shaped tree.
+//! Reports of silent neighbours in a tree that limits its senders.
 
 use std::time::Duration;
 
 use super::{OVERLAY, World, id};
-use crate::{Capacity, Command, Shape};
+use crate::{Capacity, Command, SenderLimit};
 
 pub(super) const NODES: usize = 40;
 
-/// A settled tree in which the root has one child, and others three and a reserve. The last
+/// A settled tree in which the root has one child, and others four and a reserve. The last
 /// node has not joined.
 pub(super) fn settled(seed: u64) -> World {
     let mut world = World::new(seed, NODES + 1);
     for index in 0..NODES {
-        join_shaped(&mut world, index);
+        join_limited(&mut world, index);
     }
     world.run_secs(60);
     world
 }
 
-pub(super) fn set_strength(world: &mut World, index: usize, strength: u16) {
-    let shape = Shape {
-        sender_copies: 1,
+fn join_limited(world: &mut World, index: usize) {
+    let limit = SenderLimit {
+        copies: 1,
         sends: index == 0,
-        slots: 3,
-        strength,
     };
     let capacity = Capacity {
-        shape: Some(shape),
+        sender_limit: Some(limit),
         ..Capacity::unlimited(5)
     };
     let overlay = OVERLAY;
     world.command(index, Command::Cap { overlay, capacity });
-}
-
-fn join_shaped(world: &mut World, index: usize) {
-    set_strength(world, index, 200);
     world.join(index);
     world.introduce(index, NODES);
     world.run_for(Duration::from_millis(300));
@@ -79,7 +73,6 @@ fn leaf_reaches_a_backup_in_one_round_trip() {
 #[ignore = "slow"]
 fn false_report_without_a_free_slot_changes_nothing() {
     let mut world = settled(2);
-    let before = world.parents();
     let top = children_of(&world, 0)[0];
     let child = children_of(&world, top)[0];
     report_silent(&mut world, top, 0, true);
@@ -87,7 +80,8 @@ fn false_report_without_a_free_slot_changes_nothing() {
     world.run_secs(1);
     report_silent(&mut world, child, top, false);
     world.run_secs(10);
-    assert_eq!(world.parents(), before);
+    let parents = world.parents();
+    assert_eq!((parents[&top], parents[&child]), (Some(0), Some(top)));
 }
 
 #[test]
@@ -97,7 +91,7 @@ fn silent_child_yields_to_an_orphan_but_not_a_newcomer() {
     let top = children_of(&world, 0)[0];
     let child = children_of(&world, top)[0];
     report_silent(&mut world, 0, top, true);
-    join_shaped(&mut world, NODES);
+    join_limited(&mut world, NODES);
     world.run_secs(3);
     assert_eq!(children_of(&world, 0), [top]);
     report_silent(&mut world, child, top, true);

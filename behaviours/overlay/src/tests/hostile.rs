@@ -13,7 +13,7 @@ use rand::RngExt;
 
 use super::{OVERLAY, World, enveloped, id, machine};
 use crate::{
-    Capacity, Command, Message, OverlayKind, Shape, config,
+    Capacity, Command, Message, OverlayKind, SenderLimit, config,
     testing::{self, down, standing, up},
     wire::{
         Body, COVERED_MAX, DELAY_US_MAX, Down, Gossip, HOPS_MAX, Heartbeat, Hop, OfferKind,
@@ -142,11 +142,9 @@ fn inputs(seed: Seed, count: u64) -> Vec<(Time, Input<Command, Message>)> {
             10 if rng.random_bool(0.2) => Input::Command(Command::Cap {
                 overlay: OVERLAY,
                 capacity: Capacity {
-                    shape: rng.random_bool(0.8).then(|| Shape {
-                        sender_copies: rng.random_range(1..3),
+                    sender_limit: rng.random_bool(0.8).then(|| SenderLimit {
+                        copies: rng.random_range(1..3),
                         sends: rng.random_bool(0.2),
-                        slots: rng.random_range(0..4),
-                        strength: rng.random(),
                     }),
                     ..Capacity::unlimited(rng.random_range(0..5))
                 },
@@ -210,7 +208,6 @@ fn ignores_flood_and_penalises_it_once() {
             rtt_us: Some(RTT_US_MAX),
             me: standing(&mut Draw::new(&[])),
             entries: Vec::new(),
-            invitation: None,
         })),
     };
     let most = u64::from(config::MESSAGES_PER_TICK_MAX);

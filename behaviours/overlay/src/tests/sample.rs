@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use opus_core::NodeId;
+use opus_core::{Hint, HomeRouter, NodeId};
 
 use super::{OVERLAY, World, contact, id};
 use crate::{Command, Event, SampledMember};
@@ -45,17 +45,23 @@ fn member_without_a_parent_samples_root_and_reachable_members() {
 
 #[test]
 fn members_of_a_small_overlay_soon_sample_nearly_all_others() {
-    for nodes in [5, 20] {
+    for (nodes, are_homes) in [(5, false), (20, false), (5, true), (20, true)] {
         let mut world = World::new(2, nodes);
         for index in 0..nodes {
             world.join(index);
+            if are_homes && index > 0 {
+                let hint = Hint::behind(HomeRouter::ChangesPorts);
+                world.command(index, Command::Hint(hint));
+            }
             world.run_for(Duration::from_millis(100));
         }
         world.run_secs(5);
 
         for index in 0..nodes {
             let members = sample(&mut world, index);
-            assert!(members.len() >= (nodes - 1) * 3 / 4, "{index}: {members:?}");
+            let (known, others) = (members.len(), nodes - 1);
+            println!("homes: {are_homes}; member {index} knows {known} of {others}");
+            assert!(known >= others * 3 / 4);
             assert!(index == 0 || members[0].rtt_us.is_some());
         }
     }

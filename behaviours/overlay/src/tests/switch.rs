@@ -116,7 +116,6 @@ pub(super) fn down(delay_us: u32, path: &[usize]) -> Down {
         edge_us: None,
         rate: None,
         evicts: false,
-        shape: None,
     }
 }
 
@@ -182,7 +181,6 @@ pub(super) fn gossip(delay_us: u32, path: &[usize]) -> Body {
             leaf: false,
         },
         entries: Vec::new(),
-        invitation: None,
     }))
 }
 

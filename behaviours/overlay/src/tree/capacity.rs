@@ -20,7 +20,7 @@
 
 use opus_core::{Contact, HomeRouter, NodeId};
 
-use super::{Child, TreeState, admission};
+use super::{Child, TreeState};
 use crate::{
     Capacity, Event, Exploration, config,
     local::Local,
@@ -34,7 +34,7 @@ impl TreeState {
         limits.keep = capacity.keep.max(limits.cap);
         limits.leaf = capacity.leaf;
         limits.exploration = capacity.exploration;
-        self.set_shape(local, capacity);
+        self.set_sender_limit(local, capacity.sender_limit);
     }
 
     /// At the root: sets the rate that heartbeats carry.
@@ -56,17 +56,13 @@ impl TreeState {
 
     /// Evicts the children beyond the capacity, and revokes evictions that are no longer needed.
     pub(crate) fn update_evictions(&mut self, local: &mut Local) {
-        self.update_shape(local);
+        self.enforce_sender_limit(local);
         if self.live_children().count() > usize::from(self.limits.keep) {
             self.limits.surplus_since.get_or_insert(local.now);
         } else {
             self.limits.surplus_since = None;
         }
-        let evicted = if self.is_shaped() {
-            admission::evictions(self)
-        } else {
-            self.surplus()
-        };
+        let evicted = self.surplus();
         let mut changed = Vec::new();
         for (id, child) in &mut self.children {
             let evicts = evicted.contains(id);
@@ -88,12 +84,7 @@ impl TreeState {
         let keep = usize::from(self.limits.keep);
         let count = self.live_children().count().saturating_sub(keep);
         let next = self.parent.as_ref().map(|parent| parent.contact.clone());
-        let surplus = if self.is_shaped() {
-            admission::dispensable(self, None)
-        } else {
-            self.surplus()
-        };
-        for id in surplus.into_iter().take(count) {
+        for id in self.surplus().into_iter().take(count) {
             self.children.remove(&id);
             self.send_leave(local, id, LeaveReason::NoEdge, next.clone());
         }
@@ -123,7 +114,7 @@ impl TreeState {
 
     /// Whether slots may be scarce in this overlay, because some member has limits.
     pub(super) fn are_slots_scarce(&self) -> bool {
-        self.is_shaped() || self.limits.rate.is_some() || self.limited_cap().is_some()
+        self.limits_senders() || self.limits.rate.is_some() || self.limited_cap().is_some()
     }
 
     /// Whether an orphan may take the slot of a child with less capacity.
@@ -161,12 +152,12 @@ impl TreeState {
     }
 
     /// The evicted child with the smallest branch, if `offer` justifies dropping it. Its sender
-    /// must lack a parent and need no claim, which could fail. Shaped trees invite instead.
+    /// must lack a parent and need no claim, which could fail.
     fn droppable(&self, offer: &ParentOffer) -> Option<NodeId> {
         let is_certain = offer.leaf || self.parent.is_none();
         let evicted = self.live_children().filter(|(_, child)| child.evicted);
         let (id, _) = evicted.min_by_key(|(_, child)| child.sums.covered)?;
-        (is_certain && !offer.moving && !self.is_shaped()).then_some(id)
+        (is_certain && !offer.moving).then_some(id)
     }
 
     /// The capacity plus the extra slots that violators hold, for which no child is evicted.
@@ -182,8 +173,13 @@ impl TreeState {
         (usize::from(cap) + violators.count()).min(Capacity::with_extra_slots(cap).into())
     }
 
-    /// The children beyond the capacity, the most dispensable first.
+    /// The children beyond the capacity, the most dispensable first. A limited sender has none,
+    /// because it drops them at once.
     fn surplus(&self) -> Vec<NodeId> {
+        if self.is_sender() {
+            return Vec::new();
+        }
+
         let limited = self.limited_cap().is_some();
         let in_slots = self
             .live_children()
@@ -238,8 +234,7 @@ fn is_urgent(before: Option<Rate>, after: Option<Rate>) -> bool {
     match (before, after) {
         (Some(before), Some(after)) => {
             let (old, new) = (before.bytes_per_s, after.bytes_per_s);
-            let is_reshaped = before != after && (before.is_backlog || after.is_backlog);
-            before.measured != after.measured || old.min(new) <= old.max(new) / 2 || is_reshaped
+            before.measured != after.measured || old.min(new) <= old.max(new) / 2
         }
         (None, None) => false,
         (Some(_), None) | (None, Some(_)) => true,

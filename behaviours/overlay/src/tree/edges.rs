@@ -8,12 +8,8 @@ use crate::{
     local::Local,
     price::Price,
     sums::BranchSums,
-    wire::{BranchShape, Down, Hop, OfferKind, ParentOffer, Pressure, TreeShape, Up},
+    wire::{Down, Hop, OfferKind, ParentOffer, Pressure, Up},
 };
-
-/// Strength of a member that has slots but makes a poor parent: it may be unreachable, or it runs a
-/// release that neither shapes its branch nor repairs it quickly.
-pub(super) const STRENGTH_DOUBTFUL: u16 = 1;
 
 /// The edge towards the root.
 #[derive(Clone, Debug)]
@@ -38,8 +34,6 @@ pub(crate) struct Parent {
     pub(crate) last_heartbeat: Time,
     /// Whether it has evicted this member.
     pub(super) evicts: bool,
-    /// Its report on the rest of a shaped tree.
-    pub(super) shape: Option<TreeShape>,
 }
 
 /// An edge away from the root.
@@ -89,8 +83,6 @@ pub(crate) struct ChildSlots {
     pub(crate) cap: Option<u8>,
     /// Whether any member of its branch has a free slot.
     pub(super) free_in_branch: bool,
-    /// Its report in a shaped tree. Earlier releases send none.
-    pub(super) shape: Option<BranchShape>,
 }
 
 /// Serial numbers of the path and the landmark set that a child has received.
@@ -117,7 +109,6 @@ impl Parent {
             edge_us: down.edge_us,
             last_heartbeat: now,
             evicts: down.evicts,
-            shape: down.shape.clone(),
         }
     }
 
@@ -140,7 +131,6 @@ impl Parent {
 impl Child {
     /// Creates the record of the member that sent `offer`.
     pub(crate) fn new(now: Time, contact: Contact, epoch: u32, offer: &ParentOffer) -> Self {
-        let applicant = offer.applicant.as_ref();
         Self {
             contact,
             rtt_us: offer.rtt_us.unwrap_or(0),
@@ -149,7 +139,7 @@ impl Child {
             slack_us: offer.slack_us,
             epoch,
             sums: BranchSums {
-                covered: applicant.map_or(0, |it| it.members),
+                covered: offer.stranded_members().unwrap_or(0),
                 ..BranchSums::default()
             },
             next_best_us: None,
@@ -157,7 +147,6 @@ impl Child {
                 free: 0,
                 cap: offer.cap,
                 free_in_branch: !offer.full,
-                shape: applicant.map(|it| it.branch.clone()),
             },
             grounds: SlotGrounds {
                 is_helper: offer.lends,
@@ -184,7 +173,6 @@ impl Child {
             free: up.slots,
             cap: up.cap,
             free_in_branch: up.slots > 0 || up.room,
-            shape: up.shape.clone(),
         };
         self.acked = Some(Acknowledged {
             path: up.path_serial,
@@ -197,30 +185,8 @@ impl Child {
         self.reserved.is_none()
     }
 
-    /// Its strength in a shaped tree.
-    pub(super) fn strength(&self) -> u16 {
-        strength(self.slots.shape.as_ref(), self.slots.cap)
-    }
-
-    /// The first level of its branch with a free regular slot, unless the branch is leaving.
-    pub(super) fn vacancy(&self) -> Option<u8> {
-        let stays = self.is_live() && !self.evicted;
-        self.slots.shape.as_ref().filter(|_| stays)?.vacancy
-    }
-
-    /// See [`BranchShape::climbers`].
-    pub(crate) fn climbers(&self) -> &[u16] {
-        self.slots.shape.as_ref().map_or(&[], |it| &it.climbers)
-    }
-
     /// Whether this child can offer a searching member neither a slot nor another candidate.
     pub(super) fn is_dead_end(&self) -> bool {
         self.slots.cap == Some(0) && !self.slots.free_in_branch
     }
-}
-
-/// The strength of a member with this report and capacity.
-pub(super) fn strength(report: Option<&BranchShape>, cap: Option<u8>) -> u16 {
-    let unreported = if cap == Some(0) { 0 } else { STRENGTH_DOUBTFUL };
-    report.map_or(unreported, |it| it.strength)
 }

@@ -38,7 +38,6 @@ impl TreeState {
         parent.delay_us = down.delay_us;
         parent.version = down.version;
         parent.evicts = down.evicts;
-        parent.shape.clone_from(&down.shape);
         if down.pressure > Pressure::None {
             parent.pressure = down.pressure;
             parent.pressure_at = now;
@@ -171,7 +170,6 @@ impl TreeState {
             version: self.version,
             cap,
             room: free_in_branch && slots == 0,
-            shape: self.branch_shape(),
         };
         self.send(
             local,
@@ -211,7 +209,6 @@ impl TreeState {
             edge_us,
             rate: self.limits.rate,
             evicts,
-            shape: self.tree_shape(child),
         }
     }
 

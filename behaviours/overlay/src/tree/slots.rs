@@ -6,14 +6,11 @@
 use opus_core::{Contact, HomeRouter, NodeId, Time};
 use opus_model::Position;
 
-use super::{
-    Child, TreeState,
-    admission::{self, Admission},
-};
+use super::{Child, TreeState};
 use crate::{
     AvoidReason, Avoided, Capacity,
     local::Local,
-    wire::{HINTS_MAX, Need, OfferKind, ParentOffer},
+    wire::{HINTS_MAX, OfferKind, ParentOffer},
 };
 
 /// One slot in eight is reserved, unless there are fewer than four. With eight slots per member,
@@ -60,8 +57,8 @@ impl TreeState {
     }
 
     /// Whether claims have recently proved false here. A *wary* member gives up no working edge for
-    /// a claim, because every false one would interrupt its branch again. Bulk streams need the
-    /// strongest members at the top, so only a forgery counts there.
+    /// a claim, because every false one would interrupt its branch again. An honest parent can be
+    /// too slow for a bulk stream, so only a forgery counts there.
     pub(crate) fn is_wary(&self, now: Time) -> bool {
         self.avoided(now)
             .any(|it| it.why == AvoidReason::Forged || !self.feed().is_bulk())
@@ -92,9 +89,9 @@ impl TreeState {
         }
     }
 
-    fn demotes(&self, now: Time, id: NodeId) -> bool {
+    pub(super) fn demotes(&self, now: Time, id: NodeId) -> bool {
         // With all of its slots, this member can refer to other children, and has no extra one.
-        let needs_slot = self.is_shaped() || self.limited_cap().is_some();
+        let needs_slot = self.limits_senders() || self.limited_cap().is_some();
         let mut avoided = self.avoided(now);
         needs_slot && avoided.any(|it| it.peer == id && it.why == AvoidReason::Reported)
     }
@@ -107,11 +104,6 @@ impl TreeState {
         };
         child.slots.cap = Some(0);
         child.slots.free = 0;
-        if let Some(shape) = &mut child.slots.shape {
-            shape.strength = 0;
-            shape.vacancy = None;
-            shape.climbers.iter_mut().take(1).for_each(|own| *own = 0);
-        }
     }
 
     /// The child or reservation `id`.
@@ -139,7 +131,7 @@ impl TreeState {
 
     /// Whether children occupy a part of the reserve.
     pub(crate) fn is_crowded(&self) -> bool {
-        !self.is_shaped() && self.regular_children() > usize::from(self.limits.cap - self.reserve())
+        self.regular_children() > usize::from(self.limits.cap - self.reserve())
     }
 
     /// Number of free slots, with or without the reserve.
@@ -166,10 +158,7 @@ impl TreeState {
         offer: &ParentOffer,
         is_promised: bool,
     ) -> bool {
-        let is_stranded = offer
-            .applicant
-            .as_ref()
-            .is_some_and(|it| it.need == Need::Stranded);
+        let is_stranded = offer.stranded_members().is_some();
         match self.children.get(&from) {
             // An evicted child asks its own parent only to learn of siblings with a free slot.
             Some(child) => !(child.evicted || (offer.moving && child.is_live())),
@@ -177,16 +166,16 @@ impl TreeState {
             // Its claims would displace a child, which would at once displace it again.
             None if self.demotes(now, from) && !is_stranded => {
                 self.has_slot_for(offer, is_promised)
-                    && (!self.is_shaped()
-                        || admission::decide(self, offer) == Some(Admission::Free))
             }
-            None if self.is_shaped() => admission::decide(self, offer).is_some(),
+            None if self.is_sender() => {
+                self.has_slot_for(offer, is_promised) || self.replacement(now, offer).is_some()
+            }
             None => self.has_slot_for(offer, is_promised) || self.is_displaced_by(offer),
         }
     }
 
     /// The children to suggest to the refused member `refused`: first by free slots, then by
-    /// distance. In a shaped tree, the branch with the highest free regular slot comes first.
+    /// distance.
     pub(crate) fn referrals(&self, refused: NodeId, position: Option<Position>) -> Vec<Contact> {
         let scarce = self.are_slots_scarce();
         let mut children: Vec<_> = self
@@ -195,12 +184,7 @@ impl TreeState {
             .map(|(_, child)| {
                 let both = position.zip(child.position);
                 let estimate_us = both.map_or(child.rtt_us, |(a, b)| a.estimate_us(b));
-                let vacancy = child.vacancy().unwrap_or(u8::MAX);
-                let is_full = (
-                    vacancy,
-                    child.slots.free == 0,
-                    scarce && !child.slots.free_in_branch,
-                );
+                let is_full = (child.slots.free == 0, scarce && !child.slots.free_in_branch);
                 let is_hard_to_reach =
                     child.contact.hint.router() == Some(HomeRouter::ChangesPorts);
                 (is_hard_to_reach, is_full, estimate_us, &child.contact)
@@ -222,7 +206,7 @@ impl TreeState {
 
     pub(super) fn has_slot_for(&self, offer: &ParentOffer, is_promised: bool) -> bool {
         let kind = offer.kind;
-        if offer.lends && kind == OfferKind::Orphan {
+        if offer.lends && kind == OfferKind::Orphan && !self.is_sender() {
             return self.has_slot_for_helper();
         }
         let withheld = kind == OfferKind::Violator && is_promised;
@@ -233,7 +217,7 @@ impl TreeState {
     /// Some members are within their bound only as children of the root, so no exchange of children
     /// helps if they outnumber its slots.
     pub(super) fn gives_extra_slots_to_violators(&self) -> bool {
-        self.limits.shares_extra_slots && !self.is_shaped() && self.limited_cap().is_none()
+        self.limits.shares_extra_slots && !self.is_sender() && self.limited_cap().is_none()
     }
 
     /// Free slots for violators, as far as the uplink feeds them; 0 unless they get extra ones.
@@ -246,7 +230,7 @@ impl TreeState {
         usize::from(slots).saturating_sub(self.children.len())
     }
 
-    pub(super) fn has_slot_for_helper(&self) -> bool {
+    fn has_slot_for_helper(&self) -> bool {
         self.regular_children() < Capacity::with_extra_slots(self.limits.cap).into()
     }
 
@@ -259,7 +243,7 @@ impl TreeState {
     }
 
     pub(super) fn is_guest(&self, id: NodeId) -> bool {
-        self.limits.guests.contains(&id)
+        self.limits.guests.contains(&id) && !self.is_sender()
     }
 
     /// Number of children and reservations, without guests.
@@ -271,9 +255,7 @@ impl TreeState {
     }
 
     fn reserve(&self) -> u8 {
-        if self.is_shaped() {
-            self.limits.cap - self.regular_slots()
-        } else if self.limits.cap < 4 {
+        if self.limits.cap < 4 {
             0
         } else {
             self.limits.cap.div_ceil(RESERVE_DIVISOR)

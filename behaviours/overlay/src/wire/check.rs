@@ -21,7 +21,11 @@ impl Wire for Message {
                 clamp_position(&mut offer.position);
                 if let Some(applicant) = &mut offer.applicant {
                     applicant.members = applicant.members.clamp(1, COVERED_MAX);
-                    check_levels(&applicant.branch.climbers)?;
+                    at_most(
+                        applicant.branch.climbers.len(),
+                        LEVELS_MAX,
+                        "too many levels",
+                    )?;
                 }
                 check_hint(&offer.hint)
             }
@@ -70,9 +74,6 @@ impl Gossip {
             entry.contact.check()?;
         }
         clamp_rtt(&mut self.rtt_us);
-        if let Some(invitation) = &mut self.invitation {
-            invitation.host.check()?;
-        }
         self.me.check()
     }
 }
@@ -119,13 +120,6 @@ impl Down {
         clamp_delay(&mut self.delay_us);
         self.price = self.price.map(Price::clamped);
         clamp_cost(&mut self.edge_us);
-        if let Some(shape) = &mut self.shape {
-            check_levels(&shape.climbers)?;
-            at_most(shape.siblings.len(), HINTS_MAX, "too many siblings")?;
-            for contact in shape.siblings.iter_mut().chain(&mut shape.uncle) {
-                contact.check()?;
-            }
-        }
         let landmarks = self.landmarks.as_deref_mut().unwrap_or_default();
         at_most(landmarks.len(), LANDMARKS_MAX, "too many landmarks")?;
         for landmark in landmarks {
@@ -152,9 +146,7 @@ impl Up {
         clamp_cost(&mut self.next_best_us);
         clamp_position(&mut self.position);
         self.sums.clamp();
-        self.shape
-            .as_ref()
-            .map_or(Ok(()), |shape| check_levels(&shape.climbers))
+        Ok(())
     }
 }
 
@@ -163,10 +155,6 @@ fn at_most(len: usize, max: usize, what: &'static str) -> Result<(), Malformed> 
         return Err(Malformed::Invalid(what));
     }
     Ok(())
-}
-
-fn check_levels(strengths: &[u16]) -> Result<(), Malformed> {
-    at_most(strengths.len(), LEVELS_MAX, "too many levels")
 }
 
 fn check_hint(hint: &Hint) -> Result<(), Malformed> {

@@ -307,7 +307,7 @@ impl Site {
                 self.ctx
                     .overlay(opus_overlay::Command::Forged { overlay, peer });
             }
-            opus_relay::Event::Backlog { overlay } => self.on_backlog(now, *overlay),
+            opus_relay::Event::Backlog { .. } => {}
             opus_relay::Event::Lost { overlay, seq } => {
                 let what = format!("lost frames before sequence {seq}");
                 self.log_overlay(*overlay, "warn", &what);
@@ -350,17 +350,6 @@ impl Site {
                 refused,
             } => self.plans().on_own_install(*flow, *epoch, refused.as_ref()),
             opus_relay::Event::Offence { peer, offence } => self.ctx.penalise(*peer, *offence),
-        }
-    }
-
-    /// Reshapes the tree of a source whose frames have begun to wait.
-    fn on_backlog(&mut self, now: Time, overlay: OverlayId) {
-        let membership = self.memberships.get_mut(overlay);
-        if let Some(membership) = membership.filter(|it| it.feeds_own_tree(&self.ctx))
-            && membership.share.on_backlog(now)
-        {
-            self.upload.review_rate(&mut self.ctx, now, membership);
-            self.divide_uplink();
         }
     }
 

@@ -48,7 +48,7 @@ pub(super) fn attach(site: &mut Site, now: Time, overlay: OverlayId, att: u32) {
         if is_service {
             confirm(site, now, overlay, att);
         }
-        // In a shaped tree, the node must give up its children before it sends.
+        // With `sender_copies`, the node must give up its children before it sends.
         if site.spec(overlay).and_then(Spec::sender_copies).is_some() {
             site.divide_uplink();
         }

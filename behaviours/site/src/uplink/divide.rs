@@ -25,8 +25,6 @@ pub(super) struct Load {
     pub(super) sustained: u64,
     /// Whether a local program sends. Such overlays are served first.
     pub(super) is_source: bool,
-    /// Whether the rate is the highest that the tree can reach. A source keeps no reserve then.
-    pub(super) is_backlog: bool,
 }
 
 /// The children that the limit allows in one overlay; see [`opus_overlay::Capacity`].
@@ -103,10 +101,9 @@ pub(super) fn divide(limit: u64, background: u64, loads: &[Load]) -> Division {
             (false, 0) => (spare, 0),
             (false, _) => (held + spare, background),
         };
-        let has_reserve = load.is_source && !load.is_backlog;
-        let staying = load.children.min(fed(available, load.rate, has_reserve));
+        let staying = load.children.min(fed(available, load.rate, load.is_source));
         let free = available.saturating_sub(background);
-        children.cap = narrow(staying.max(fed(free, load.rate, has_reserve)));
+        children.cap = narrow(staying.max(fed(free, load.rate, load.is_source)));
     }
     Division { children, spare }
 }
@@ -121,7 +118,6 @@ mod tests {
 
     fn relay(children: u64, rate: u64) -> Load {
         Load {
-            is_backlog: false,
             children,
             rate,
             flowing: rate,

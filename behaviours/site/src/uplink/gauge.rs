@@ -53,6 +53,14 @@ pub(super) struct Gauge {
     samples: VecDeque<u64>,
 }
 
+/// The rate of a stream, as a [`Gauge`] shows it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Reading {
+    pub(super) bytes_per_s: u64,
+    /// Whether frames have flowed for long enough to rely on it.
+    pub(super) is_settled: bool,
+}
+
 impl Gauge {
     /// The highest recent rate. It follows a rise at once, and a fall after half a minute.
     pub(super) fn peak(&self) -> u64 {
@@ -73,9 +81,20 @@ impl Gauge {
         self.samples.iter().sum::<u64>() / self.samples.len().max(MEAN_SETTLED / 2) as u64
     }
 
-    /// Whether frames have flowed for long enough to know their mean.
-    pub(super) fn has_mean(&self) -> bool {
-        self.samples.len() >= MEAN_SETTLED
+    /// The rate for a root to announce. The peak of a stream that `is_bursty` would leave its
+    /// members too few slots.
+    pub(super) fn reading(&self, is_bursty: bool) -> Reading {
+        if is_bursty {
+            Reading {
+                bytes_per_s: self.mean(),
+                is_settled: self.samples.len() >= MEAN_SETTLED,
+            }
+        } else {
+            Reading {
+                bytes_per_s: self.peak(),
+                is_settled: self.is_settled(),
+            }
+        }
     }
 
     /// About the seconds for which frames have flowed, up to [`SAMPLES_MAX`].
@@ -139,6 +158,16 @@ mod tests {
     fn peak_ignores_jitter_and_follows_a_rise_at_once() {
         assert_eq!(gauge(&[1_000, 1_000, 800, 1_200]).peak(), 1_000);
         assert_eq!(gauge(&[1_000, 1_000, 1_000, 8_000]).peak(), 6_000);
+    }
+
+    #[test]
+    fn bursty_stream_counts_with_its_mean() {
+        let bursts = gauge(&[2_000, 0].repeat(MEAN_SETTLED / 2));
+        assert!(bursts.reading(false).bytes_per_s > 1_300);
+
+        let reading = bursts.reading(true);
+        assert_eq!((reading.bytes_per_s, reading.is_settled), (1_000, true));
+        assert!(!gauge(&[2_000, 0].repeat(3)).reading(true).is_settled);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use std::time::Duration;
 use opus_core::Time;
 use opus_overlay::Rate;
 
-use super::{divide, gauge::Gauge};
+use super::{divide, gauge::Reading};
 use crate::{
     root::{Roster, RosterEntry},
     wire::Uplink,
@@ -37,6 +37,13 @@ const RAISE_EVERY: Duration = Duration::from_secs(300);
 const SILENT: Duration = Duration::from_secs(20);
 /// Steps from [`PRESUMED_MAX`] to [`RATE_MIN`].
 const STEPS_MAX: u32 = 7;
+
+/// Maximum numbers of children, whatever the uplinks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Caps {
+    pub(super) root: u8,
+    pub(super) member: u8,
+}
 
 /// The state behind a root's announced rate.
 #[derive(Debug, Default)]
@@ -92,21 +99,20 @@ impl Presumption {
     /// Returns the rate to announce, given the restrictions of the root and of the other members.
     pub(super) fn rate(
         &mut self,
-        gauge: Option<&Gauge>,
+        reading: Reading,
         is_timed: bool,
         own: Option<Uplink>,
         members: &[Option<Uplink>],
-        cap: u8,
+        caps: Caps,
     ) -> Rate {
-        let measured = gauge.is_some_and(Gauge::is_settled);
-        let peak = gauge.map_or(0, Gauge::peak);
+        let (peak, measured) = (reading.bytes_per_s, reading.is_settled);
         if peak > self.steady + self.steady / 20 || peak < self.steady - self.steady / 8 {
             self.steady = peak;
         }
         let presumed = || {
             let applies = |uplink: Option<Uplink>| uplink.filter(|it| measured || !it.is_default);
             let members: Vec<Option<Uplink>> = members.iter().copied().map(applies).collect();
-            presume(applies(own), &members, cap)
+            presume(applies(own), &members, caps)
         };
         let rate = match (is_timed, measured) {
             (true, true) => self.steady,
@@ -122,23 +128,11 @@ impl Presumption {
             wants_estimates: false,
         }
     }
-
-    /// The announcement of a backlog at `rate`, lowered like a presumed one.
-    pub(super) fn of_backlog(&self, rate: u64, wants_estimates: bool) -> Rate {
-        Rate {
-            bytes_per_s: u32::try_from((rate >> self.steps).max(RATE_MIN)).unwrap_or(u32::MAX),
-            measured: true,
-            load_percent: None,
-            is_backlog: true,
-            wants_estimates,
-        }
-    }
 }
 
 /// Returns the number of children that a node can feed at `rate`, at most `cap`.
 pub(super) fn slots(uplink: Option<Uplink>, rate: u64, is_root: bool, cap: u8) -> u64 {
-    let fed =
-        |uplink: Uplink| divide::fed(divide::budget(uplink.usable(rate, false)), rate, is_root);
+    let fed = |uplink: Uplink| divide::fed(divide::budget(uplink.usable(rate)), rate, is_root);
     uplink.map_or(u64::MAX, fed).min(cap.into())
 }
 
@@ -146,7 +140,7 @@ pub(super) fn slots(uplink: Option<Uplink>, rate: u64, is_root: bool, cap: u8) -
 ///
 /// A tree without spare slots is a chain where limits are equal. So the rate leaves a quarter more
 /// slots than members, unless that costs more than half of it.
-fn presume(root: Option<Uplink>, members: &[Option<Uplink>], cap: u8) -> u64 {
+fn presume(root: Option<Uplink>, members: &[Option<Uplink>], caps: Caps) -> u64 {
     let limits = members.iter().chain([&root]).flatten();
     let highest = limits.map(|uplink| uplink.bytes_per_s).max().unwrap_or(0);
     // Far enough above all limits that half of it still makes every limited member a leaf.
@@ -155,8 +149,10 @@ fn presume(root: Option<Uplink>, members: &[Option<Uplink>], cap: u8) -> u64 {
         let (mut low, mut high) = (0, ceiling);
         while low < high {
             let rate = high - (high - low) / 2;
-            let below = members.iter().map(|&it| slots(it, rate, false, cap));
-            if slots(root, rate, true, cap) + below.sum::<u64>() >= needed as u64 {
+            let below = members
+                .iter()
+                .map(|&it| slots(it, rate, false, caps.member));
+            if slots(root, rate, true, caps.root) + below.sum::<u64>() >= needed as u64 {
                 low = rate;
             } else {
                 high = rate - 1;
@@ -174,6 +170,10 @@ mod tests {
     use super::*;
 
     const CAP: u8 = 12;
+    const CAPS: Caps = Caps {
+        root: CAP,
+        member: CAP,
+    };
 
     fn limited(count: usize, bytes_per_s: u64) -> Vec<Option<Uplink>> {
         vec![Some(Uplink::limit(bytes_per_s, false)); count]
@@ -183,28 +183,35 @@ mod tests {
     fn weak_members_are_leaves_while_the_others_suffice() {
         let mut members = limited(22, 20_000);
         members.push(None);
-        let rate = presume(None, &members, CAP);
+        let rate = presume(None, &members, CAPS);
         assert_eq!(slots(members[0], rate, false, CAP), 0);
     }
 
     #[test]
     fn weak_members_get_children_when_they_are_needed() {
         let members = limited(13, 20_000);
-        let rate = presume(None, &members, CAP);
+        let rate = presume(None, &members, CAPS);
         assert_eq!(slots(members[0], rate, false, CAP), 1);
+    }
+
+    #[test]
+    fn members_get_children_when_the_root_sends_one_copy() {
+        let members = limited(8, 20_000);
+        let rate = presume(None, &members, Caps { root: 1, ..CAPS });
+        assert_eq!(slots(members[0], rate, false, CAP), 2);
     }
 
     #[test]
     fn equal_limits_give_a_binary_tree() {
         let members = limited(40, 500_000);
-        let rate = presume(members[0], &members, CAP);
+        let rate = presume(members[0], &members, CAPS);
         assert_eq!(slots(members[0], rate, false, CAP), 2);
     }
 
     #[test]
     fn root_feeds_all_members_that_carry_nothing() {
         let root = limited(1, 1_000_000)[0];
-        let rate = presume(root, &limited(3, 0), CAP);
+        let rate = presume(root, &limited(3, 0), CAPS);
         assert_eq!(slots(root, rate, true, CAP), 3);
     }
 }

@@ -2,7 +2,7 @@
 
 use opus_overlay::{Capacity, Exploration, Rate};
 
-use super::{backlog::Backlog, rate::Presumption, reports::UplinkReports, shape::Pace};
+use super::{rate::Presumption, reports::UplinkReports};
 
 /// One overlay's share of the uplink.
 #[derive(Debug, Default)]
@@ -18,18 +18,9 @@ pub(crate) struct UplinkShare {
     pub(super) ceiling: Option<u8>,
     /// Used only at the root.
     pub(super) presumption: Presumption,
-    /// Used only at the root of a complete flow.
-    pub(super) backlog: Backlog,
-    /// Used only at the root of a shaped tree.
-    pub(super) pace: Pace,
 }
 
 impl UplinkShare {
-    /// Records that the local source has a backlog. Returns whether it is a new one.
-    pub(crate) fn on_backlog(&mut self, now: opus_core::Time) -> bool {
-        self.backlog.note(now)
-    }
-
     /// Returns the number of children that the overlay machine accepts, by default `cap_max`.
     pub(crate) fn cap(&self, cap_max: u8) -> u8 {
         self.capacity.map_or(cap_max, |capacity| capacity.cap)

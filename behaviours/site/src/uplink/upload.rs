@@ -7,13 +7,13 @@ use std::{
 
 use opus_apps::Spec;
 use opus_core::{NodeId, OverlayId, Time};
-use opus_overlay::{Capacity, Exploration, Rate, Shape};
+use opus_overlay::{Capacity, Exploration, Rate, SenderLimit};
 
 use super::{
     divide::{self, Load},
     gauge::{self, Gauge, Traffic},
     line::LineWatch,
-    shape::{self, Audience, Means},
+    rate::Caps,
 };
 use crate::{
     ctx::Ctx,
@@ -38,8 +38,8 @@ const SURCHARGE_US: u32 = 25_000;
 const YIELD_FROM: u64 = 89;
 /// Time between two such children: the overlay's heartbeat interval.
 const YIELD_EVERY: Duration = Duration::from_secs(2);
-/// The leaves of a timed stream spread their first trials over this many seconds.
-const TRIALS_SPREAD_S: u64 = 16;
+/// The members of a stream with `sender_copies` spread their first trials over this many seconds.
+const TRIALS_SPREAD_S: u64 = 8;
 
 /// A member has at most 255 children, of which 15 are in its slots.
 const GUESTS_MAX: u8 = 240;
@@ -87,7 +87,7 @@ impl Upload {
             ctx.relay(opus_relay::Command::Line(trial));
         }
         self.sample(ctx, now, memberships, traffic);
-        self.review_price(ctx);
+        self.review_price(ctx, memberships);
         self.review_overload(ctx, now, memberships);
     }
 
@@ -110,7 +110,7 @@ impl Upload {
         let background = self.lasting(|sample| sample.background);
         let division = |is_source: bool| {
             let uplink = ctx.uplink(is_source)?;
-            let usable = loads.iter().map(|it| uplink.usable(it.rate, it.is_backlog));
+            let usable = loads.iter().map(|it| uplink.usable(it.rate));
             Some(divide::divide(usable.max()?, background, &loads))
         };
         let own = division(true);
@@ -141,7 +141,10 @@ impl Upload {
                 .map_or(divide::UNLIMITED, |it| it.children[index]);
             self.wants_more |= self.needs_trial(ctx, membership, load, allotted);
             let capacity = self.capacity(ctx, membership, allotted);
-            let takes_guests = capacity.shape.is_none() && membership.may_forward(ctx);
+            let is_limited_sender = capacity
+                .sender_limit
+                .is_some_and(|limit| limit.sends || membership.is_rooted());
+            let takes_guests = !is_limited_sender && membership.may_forward(ctx);
             membership.share.guests_max = if takes_guests {
                 let ceiling = membership.share.ceiling.unwrap_or(u8::MAX);
                 allotted.keep.min(ceiling).min(GUESTS_MAX)
@@ -179,13 +182,14 @@ impl Upload {
             return false;
         };
         if uplink.is_line {
-            // The children of a backlog try the line themselves.
-            return load.children >= allotted.cap.into() && !(load.is_backlog && load.children > 0);
+            return load.children >= allotted.cap.into();
         }
-        let is_asked = membership.share.rate.is_some_and(|it| it.wants_estimates);
-        // Padding would delay the timed frames of children. Siblings pad their parent in turn.
-        let is_free = load.children == 0 && age_s > ctx.me.id.folded() % TRIALS_SPREAD_S;
-        is_asked && uplink.proven.is_some() && (load.is_backlog || is_free)
+
+        // Partners need an estimate. Padding would count against the copies of a sender.
+        let has_partners = sender_copies(ctx, membership).is_some() && !membership.has_source();
+        // Siblings pad their parent in turn.
+        let has_turn = age_s > ctx.me.id.folded() % TRIALS_SPREAD_S;
+        has_partners && has_turn && uplink.proven.is_some()
     }
 
     /// At the root: computes the stream rate, and announces it if it changed.
@@ -194,56 +198,45 @@ impl Upload {
             return;
         }
         let overlay = membership.overlay;
-        let rate = match sender_copies(ctx, membership) {
-            Some(copies) => Some(self.shaped_rate(ctx, now, membership, copies)),
-            None => self.plain_rate(ctx, now, membership),
-        };
+        let rate = self.rate_to_announce(ctx, now, membership);
         if std::mem::replace(&mut membership.share.rate, rate) != rate {
             ctx.overlay(opus_overlay::Command::Rate { overlay, rate });
         }
     }
 
-    fn shaped_rate(&self, ctx: &Ctx, now: Time, membership: &mut Membership, copies: u8) -> Rate {
-        let others = membership
-            .root
-            .roster
-            .iter()
-            .filter(|&(id, _)| id != ctx.me.id);
-        let limits = others.map(|(_, member)| match member.role {
-            Role::Sink => member.uplink.map(Uplink::known),
-            Role::Source | Role::Peer => Some(0),
-        });
-        let audience = Audience::new(limits, copies, ctx.config.cap);
-        let (gauge, share) = (self.gauges.get(&membership.overlay), &mut membership.share);
-        share.pace.review(now, share.rate, gauge, &audience)
-    }
-
-    /// Returns the rate of a tree that is not shaped, if any member has a limit.
-    fn plain_rate(&self, ctx: &Ctx, now: Time, membership: &mut Membership) -> Option<Rate> {
+    /// Returns the rate of the tree, if any member has a limit.
+    fn rate_to_announce(&self, ctx: &Ctx, now: Time, membership: &mut Membership) -> Option<Rate> {
         let (overlay, own, cap) = (membership.overlay, membership.uplink(ctx), ctx.config.cap);
-        let others = membership
-            .root
-            .roster
-            .iter()
-            .filter(|&(id, _)| id != ctx.me.id);
-        let members: Vec<_> = others.map(|(_, member)| member.uplink).collect();
-        let is_limited = own.is_some() || members.iter().any(Option::is_some);
-        is_limited.then(|| {
-            let (is_full, is_firm) = (
-                membership.share.cap(cap) == cap,
-                has_firm_rate(ctx, membership),
-            );
-            let (children, is_timed) = (
-                membership.edges().children.len(),
-                ctx.directory.is_timed(overlay),
-            );
-            let presumption = &mut membership.share.presumption;
-            presumption.correct(now, &membership.root.roster, children, is_full, is_firm);
-            let backlog = &mut membership.share.backlog;
-            match own.and_then(|own| backlog.rate(now, own, &members, cap)) {
-                Some(rate) => presumption.of_backlog(rate, backlog.is_held_by_members()),
-                None => presumption.rate(self.gauges.get(&overlay), is_timed, own, &members, cap),
-            }
+        let copies = sender_copies(ctx, membership);
+        let roster = &membership.root.roster;
+        let others = || roster.iter().filter(|&(id, _)| id != ctx.me.id);
+        if own.is_none() && others().all(|(_, member)| member.uplink.is_none()) {
+            return None;
+        }
+
+        // A limited sender has few slots or none, whatever its uplink.
+        let members: Vec<_> = others()
+            .map(|(_, member)| match (copies, member.role) {
+                (Some(_), Role::Source | Role::Peer) => Some(Uplink::limit(0, false)),
+                (Some(_), Role::Sink) | (None, _) => member.uplink,
+            })
+            .collect();
+        let caps = Caps {
+            root: copies.map_or(cap, |copies| copies.min(cap)),
+            member: cap,
+        };
+        let is_full = membership.share.cap(cap) >= caps.root;
+        let is_firm = has_firm_rate(ctx, membership);
+        let children = membership.edges().children.len();
+        let presumption = &mut membership.share.presumption;
+        presumption.correct(now, roster, children, is_full, is_firm);
+
+        let gauge = self.gauges.get(&overlay);
+        let reading = gauge.map(|gauge| gauge.reading(copies.is_some()));
+        let is_timed = ctx.directory.is_timed(overlay);
+        Some(Rate {
+            wants_estimates: copies.is_some() && members.len() > cap.into(),
+            ..presumption.rate(reading.unwrap_or_default(), is_timed, own, &members, caps)
         })
     }
 
@@ -255,7 +248,7 @@ impl Upload {
     /// Returns the bytes per second that the trees leave for a plan of `rate`, or `None` without a
     /// limit.
     pub(crate) fn spare(&self, ctx: &Ctx, rate: u64) -> Option<u64> {
-        let idle = || Some(divide::budget(ctx.uplink(false)?.usable(rate, false)));
+        let idle = || Some(divide::budget(ctx.uplink(false)?.usable(rate)));
 
         self.spare.or_else(idle)
     }
@@ -278,7 +271,7 @@ impl Upload {
                 keep: cap,
                 leaf: cap == 0,
                 exploration: exploration(is_narrow, cap, Exploration::Slow),
-                shape: self.shape(ctx, membership, cap),
+                sender_limit: sender_limit(ctx, membership),
             };
         }
         let children = child_count(membership);
@@ -287,7 +280,7 @@ impl Upload {
         if !has_firm_rate(ctx, membership) {
             // Timed frames that already flow limit the extra children immediately.
             let peak = self.rate(overlay) * u64::from(ctx.directory.is_timed(overlay));
-            let limit = membership.uplink(ctx).map(|it| it.usable(peak, false));
+            let limit = membership.uplink(ctx).map(|it| it.usable(peak));
             let fed = limit.map_or(u64::MAX, |it| divide::fed(divide::budget(it), peak, true));
             cap = cap.max(
                 membership
@@ -319,45 +312,13 @@ impl Upload {
             },
             leaf: false,
             exploration: exploration(is_narrow, cap, Exploration::Full),
-            shape: self.shape(ctx, membership, cap),
+            sender_limit: sender_limit(ctx, membership),
         }
-    }
-
-    /// Returns the part in a shaped tree of a member that can feed `cap` children.
-    fn shape(&self, ctx: &Ctx, membership: &Membership, cap: u8) -> Option<Shape> {
-        let copies = sender_copies(ctx, membership)?;
-        let rate = self.load(ctx, membership).rate;
-        let means = Means {
-            limit: ctx.uplink(membership.is_source(ctx)).map(Uplink::known),
-            rate,
-            load_percent: membership.share.rate.and_then(|it| it.load_percent),
-            exempt: child_count(membership) - divide::narrow(metered_children(ctx, membership)),
-            cap,
-            cap_max: ctx.config.cap,
-        };
-        Some(means.shape(copies, membership.has_source()))
     }
 
     fn load(&self, ctx: &Ctx, membership: &Membership) -> Load {
         if !membership.is_metered(ctx) || !membership.may_forward(ctx) {
             return Load::default();
-        }
-        if sender_copies(ctx, membership).is_some() {
-            let mean = self.gauges.get(&membership.overlay).map_or(0, Gauge::mean);
-            let rate = shape::member_rate(membership.share.rate, mean);
-            let flowing = if mean > 0 && has_firm_rate(ctx, membership) {
-                rate
-            } else {
-                mean
-            };
-            return Load {
-                children: metered_children(ctx, membership),
-                rate,
-                flowing,
-                sustained: flowing,
-                is_backlog: false,
-                is_source: membership.is_source(ctx),
-            };
         }
         let is_default = membership.uplink(ctx).is_none_or(|it| it.is_default);
         let applies = |rate: &Rate| rate.measured || !is_default;
@@ -370,8 +331,18 @@ impl Upload {
             .gauges
             .get(&membership.overlay)
             .filter(|_| ctx.directory.is_timed(membership.overlay));
-        let peak = gauge.map_or(0, Gauge::peak);
-        let rate = u64::from(announced).max(peak);
+        let announced = u64::from(announced);
+        let (peak, sustained) = if sender_copies(ctx, membership).is_some() {
+            // The mean of a few bursts is noisy, so it counts only far above the announced rate.
+            let mean = gauge.map_or(0, Gauge::mean);
+            let peak = mean - mean / 4;
+            (peak, mean.min(announced).max(peak))
+        } else {
+            let sustained = gauge.map_or(0, Gauge::sustained);
+            (gauge.map_or(0, Gauge::peak), sustained)
+        };
+
+        let rate = announced.max(peak);
         Load {
             children: metered_children(ctx, membership),
             rate,
@@ -380,8 +351,7 @@ impl Upload {
             } else {
                 peak
             },
-            sustained: gauge.map_or(0, Gauge::sustained),
-            is_backlog: membership.share.rate.is_some_and(|it| it.is_backlog),
+            sustained,
             is_source: membership.is_source(ctx),
         }
     }
@@ -417,13 +387,23 @@ impl Upload {
         self.uses.push_back(sample);
     }
 
-    fn review_price(&mut self, ctx: &mut Ctx) {
+    fn review_price(&mut self, ctx: &mut Ctx, memberships: &Memberships) {
         let percent = if self.surcharged {
             SURCHARGE_UNTIL
         } else {
             SURCHARGE_FROM
         };
-        let busy = reaches(ctx, ctx.policy.up_used, percent);
+        // Each burst fills the uplink briefly, and a price that followed it would move children.
+        let has_bursts = memberships.iter().any(|membership| {
+            sender_copies(ctx, membership).is_some() && self.rate(membership.overlay) > 0
+        });
+        let used = if has_bursts {
+            self.lasting(|sample| sample.inelastic)
+        } else {
+            ctx.policy.up_used
+        };
+
+        let busy = reaches(ctx, used, percent);
         if std::mem::replace(&mut self.surcharged, busy) != busy {
             let half_us = if busy { SURCHARGE_US } else { 0 };
             ctx.overlay(opus_overlay::Command::Surcharge { half_us });
@@ -478,6 +458,13 @@ fn sender_copies(ctx: &Ctx, membership: &Membership) -> Option<u8> {
     ctx.directory
         .spec(membership.overlay)
         .and_then(Spec::sender_copies)
+}
+
+fn sender_limit(ctx: &Ctx, membership: &Membership) -> Option<SenderLimit> {
+    Some(SenderLimit {
+        copies: sender_copies(ctx, membership)?,
+        sends: membership.has_source(),
+    })
 }
 
 fn child_count(membership: &Membership) -> u8 {

@@ -116,15 +116,10 @@ impl Uplink {
 
     /// The uplink by which the member counts its children at `rate`.
     ///
-    /// An unmeasured line earns more by delivering: it gets two children beyond its proven rate. A
-    /// backlog would fill any line, so it gets no further child then, but always one.
-    pub fn usable(self, rate: u64, is_backlog: bool) -> u64 {
+    /// An unmeasured line earns more by delivering: it gets two children beyond its proven rate.
+    pub fn usable(self, rate: u64) -> u64 {
         let budget = self.proven.map_or(u64::MAX, |proven| {
-            if is_backlog {
-                (proven / 5 * 4).max(rate)
-            } else {
-                proven.saturating_add(rate.saturating_mul(2))
-            }
+            proven.saturating_add(rate.saturating_mul(2))
         });
         // Children get four fifths of an uplink.
         self.bytes_per_s

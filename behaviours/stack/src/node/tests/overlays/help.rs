@@ -103,6 +103,31 @@ fn source_with_one_copy_reaches_all_homes_over_helpers() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn one_helper_takes_sixty_homes_from_a_source_with_one_copy() {
+    // In the first world, the source is behind a router too. In the second, it is public.
+    for source in [0, 61] {
+        let mut world = World::with_helpers(60, 2, 4, &[]);
+        for at in 0..60 {
+            world.help(at, help::Command::Helpers(vec![Contact::bare(node(60))]));
+        }
+        (world.reliability, world.deadline_ms, world.source) = (0.0, 8_000, source);
+        world.deploy(one_copy);
+        world.run(5);
+        world.attach(source, Role::Source);
+        world.run(2);
+        for at in 1..60 {
+            world.attach(at, Role::Sink);
+        }
+        world.run(30);
+
+        world.assert_all_delivered(59);
+        let root = world.peer(source).site();
+        assert_eq!(root.edges(world.overlay).unwrap().1, [node(60)]);
+    }
+}
+
+#[test]
 fn lease_ends_a_minute_after_the_last_child() {
     let mut world = World::at_home(2, 1, 4, &[0, 1]);
     world.run(20);

@@ -209,7 +209,7 @@ fn strong_members_displace_weak_ones_at_a_full_root() {
 
 #[test]
 #[ignore = "slow"]
-fn source_sends_one_copy_and_relays_keep_a_reserve() {
+fn source_sends_one_copy_and_relays_keep_to_their_limits() {
     let mut limited = LimitedWorld::new(21, 9, |at| match at {
         0 => Lending::default(),
         1..=3 => policy(Carry::Nothing),
@@ -224,10 +224,10 @@ fn source_sends_one_copy_and_relays_keep_a_reserve() {
     assert!(first[&0] <= RATE, "{first:?}");
     for at in 1..21 {
         // A leaf sends only keepalives.
-        let most = if at <= 10 {
-            RATE / 10
-        } else {
-            11 * RATE * 4 / 10
+        let most = match at {
+            1..=3 => RATE / 10,
+            4..=10 => 2 * RATE * 8 / 10,
+            _ => 11 * RATE * 8 / 10,
         };
         assert!(later[&at] <= most, "{later:?}");
     }

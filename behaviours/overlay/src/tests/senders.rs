@@ -1,38 +1,31 @@
-//! Trees that are shaped by uplinks.
+//! Trees that limit the neighbours of their senders.
 
-use std::{cell::Cell, collections::BTreeSet, rc::Rc, time::Duration};
-
-use opus_core::testing::LinkFault;
+use std::time::Duration;
 
 use super::{OVERLAY, World, contact, id};
-use crate::{
-    Capacity, Command, Event, Shape,
-    wire::{Body, OfferKind},
-};
+use crate::{Capacity, Command, Event, SenderLimit, wire::Body};
 
 /// A member with an uplink of `mbit`, in a stream of 3 Mbit/s.
 fn relay(mbit: u16) -> Capacity {
     let slots = |percent: u16| u8::try_from(mbit * percent / 300).unwrap().min(12);
     Capacity {
         keep: slots(90),
-        shape: Some(Shape {
-            sender_copies: 1,
+        sender_limit: Some(SenderLimit {
+            copies: 1,
             sends: false,
-            slots: slots(40),
-            strength: 10 * mbit,
         }),
         ..Capacity::unlimited(slots(80))
     }
 }
 
-fn sender(sender_copies: u8) -> Capacity {
-    let capacity = relay(50);
-    let shape = capacity.shape.map(|it| Shape {
-        sender_copies,
-        sends: true,
-        ..it
-    });
-    Capacity { shape, ..capacity }
+fn sender(copies: u8) -> Capacity {
+    Capacity {
+        sender_limit: Some(SenderLimit {
+            copies,
+            sends: true,
+        }),
+        ..relay(50)
+    }
 }
 
 /// Uplinks from 5 to 50 Mbit/s, the weakest first.
@@ -42,7 +35,7 @@ fn ascending(index: usize, nodes: usize) -> u16 {
 
 impl World {
     /// A spanner, as for many senders, whose root has joined.
-    fn shaped(seed: u64, nodes: usize, sender_copies: u8) -> Self {
+    fn limited(seed: u64, nodes: usize, sender_copies: u8) -> Self {
         let mut world = Self::new(seed, nodes);
         world.k_milli = Some(16_000);
         world.join_as(0, sender(sender_copies));
@@ -51,7 +44,7 @@ impl World {
 
     /// A settled tree whose members joined in the worst order.
     fn of_relays(seed: u64, nodes: usize) -> Self {
-        let mut world = Self::shaped(seed, nodes, 1);
+        let mut world = Self::limited(seed, nodes, 1);
         for index in 1..nodes {
             world.join_as(index, relay(ascending(index, nodes)));
         }
@@ -107,125 +100,42 @@ impl World {
 
 #[test]
 #[ignore = "slow"]
-fn strong_members_rise_and_the_tree_settles() {
-    let nodes = 80;
-    let mut world = World::of_relays(1, nodes);
-    world.assert_is_tree();
-    for index in 1..nodes {
-        let (status, mbit) = (world.status(index).unwrap(), ascending(index, nodes));
-        let slots = relay(mbit).shape.unwrap().slots;
-        assert!(
-            status.children.len() <= slots.into(),
-            "{index} uses its reserve"
-        );
-        assert!(
-            status.path.len() <= 4,
-            "{index} is at depth {}",
-            status.path.len()
-        );
-        assert!(
-            status.path.len() > 2 || mbit >= 33,
-            "{index} is too weak for its level"
-        );
+fn tree_settles_although_one_copy_cannot_meet_the_bound() {
+    let mut runs = Vec::new();
+    for (seed, knob_milli) in [(1, 1_100), (2, 1_500), (3, 2_000), (4, 16_000)] {
+        let nodes = 40;
+        let mut world = World::new(seed, nodes);
+        world.alpha_milli = knob_milli;
+        world.join_as(0, sender(1));
+        for index in 1..nodes {
+            world.join_as(index, relay(ascending(index, nodes)));
+            world.introduce(index, nodes);
+        }
+
+        let mut switches = Vec::new();
+        for _ in 0..5 {
+            let before = world.switches();
+            world.run_secs(120);
+            switches.push(world.switches() - before);
+        }
+        world.assert_is_tree();
+        assert_eq!(world.degree_max(0, 0), 1);
+        runs.push(switches);
     }
-    let switches = world.switches();
-    world.run_secs(120);
-    assert_eq!(world.switches(), switches);
-    assert_eq!(world.degree_max(0, 0), 1);
+
+    println!("switches in each two minutes: {runs:?}");
+    assert!(runs.iter().all(|switches| switches[4] <= 2));
 }
 
 #[test]
 #[ignore = "slow"]
-fn invited_and_evicted_members_never_lack_a_parent() {
-    let mut world = World::shaped(2, 30, 1);
-    world.join_as(1, relay(50));
-    for index in 2..30 {
-        world.join_as(index, relay(ascending(index, 30)));
-    }
-    world.run_secs(60);
-    let searches = world
-        .net
-        .events
-        .iter()
-        .filter(|(.., it)| matches!(it, Event::Unattached { .. }));
-    assert_eq!(searches.count(), 29, "one search for each join");
-    assert!(world.switches() > 35);
-}
-
-#[test]
-#[ignore = "slow"]
-fn tree_regains_its_shape_when_the_only_child_dies() {
+fn tree_recovers_when_the_only_child_dies() {
     let mut world = World::of_relays(3, 40);
     let top = world.status(0).unwrap().children[0].0;
     world.net.crash(top);
     world.run_secs(2);
     world.assert_is_tree();
-    world.run_secs(60);
-    for status in (1..40).filter_map(|index| world.status(index)) {
-        assert!(
-            status.path.len() <= 4 && status.children.len() <= 6,
-            "{status:?}"
-        );
-    }
     assert_eq!(world.degree_max(0, 0), 1);
-}
-
-#[test]
-#[ignore = "slow"]
-fn orphans_spread_over_their_uncles_and_keep_their_depth() {
-    let mut world = World::shaped(12, 90, 1);
-    for index in 1..90 {
-        world.join_as(index, relay(25));
-    }
-    world.run_secs(30);
-    let children = |world: &World, index: usize| -> Vec<usize> {
-        let children = world.status(index).unwrap().children;
-        children.iter().map(|(id, _)| id.index() as usize).collect()
-    };
-    let dead = children(&world, children(&world, 0)[0])[0];
-    let (orphans, since) = (children(&world, dead), world.net.events.len());
-    world.net.crash(id(dead));
-    world.run_secs(1);
-    let first_parent = |&orphan: &usize| {
-        world.net.events[since..]
-            .iter()
-            .find_map(|(_, node, event)| {
-                let Event::Edges { path, .. } = event else {
-                    return None;
-                };
-                path.first()
-                    .filter(|_| *node == id(orphan) && path.len() <= 3)
-            })
-    };
-    let parents: BTreeSet<_> = orphans.iter().filter_map(first_parent).collect();
-    assert_eq!(parents.len(), 3, "the grandparent and two uncles");
-}
-
-#[test]
-#[ignore = "slow"]
-fn members_of_a_wide_network_take_shortcuts_and_settle() {
-    let mut world = World::stretched(13, 40, 4.0);
-    world.k_milli = Some(16_000);
-    world.join_as(0, sender(1));
-    let shortcuts = Rc::new(Cell::new(0));
-    let counter = Rc::clone(&shortcuts);
-    world.net.set_fault(move |_, _, _, message| {
-        if matches!(&message.body, Body::Offer(it) if it.kind == OfferKind::Cheaper) {
-            counter.set(counter.get() + 1);
-        }
-        LinkFault::Deliver
-    });
-    for index in 1..40 {
-        world.join_as(index, relay(40));
-        world.introduce(index, 40);
-    }
-    world.run_secs(180);
-    assert!(shortcuts.get() > 0);
-    let switches = world.switches();
-    world.run_secs(60);
-    assert_eq!(world.switches(), switches);
-    world.assert_is_tree();
-    assert!((1..40).all(|index| world.status(index).unwrap().path.len() <= 4));
 }
 
 #[test]
@@ -237,7 +147,7 @@ fn relay_takes_the_only_slot_from_a_child_that_cannot_forward() {
         ..relay(50)
     };
     for first in [sender(1), relay(3), leaf] {
-        let mut world = World::shaped(4, 3, 1);
+        let mut world = World::limited(4, 3, 1);
         world.join_as(1, first);
         assert_eq!(world.parents()[&1], Some(0));
         world.join_as(2, relay(10));
@@ -253,16 +163,19 @@ fn relay_takes_the_only_slot_from_a_child_that_cannot_forward() {
 #[test]
 fn several_senders_keep_to_their_copies() {
     for copies in [1, 2] {
-        let mut world = World::shaped(5, 12, copies);
+        let mut world = World::limited(5, 12, copies);
         for index in 1..12 {
-            let shape = relay(20).shape.map(|it| Shape {
-                sender_copies: copies,
-                ..it
+            let sender_limit = Some(SenderLimit {
+                copies,
+                sends: false,
             });
             let capacity = if index < 3 {
                 sender(copies)
             } else {
-                Capacity { shape, ..relay(20) }
+                Capacity {
+                    sender_limit,
+                    ..relay(20)
+                }
             };
             world.join_as(index, capacity);
         }
@@ -289,27 +202,29 @@ fn member_that_starts_to_send_becomes_a_leaf_at_once() {
 
 #[test]
 fn standby_takes_over_the_whole_tree_and_the_old_root_becomes_a_leaf() {
-    let mut world = World::shaped(7, 20, 1);
+    let mut world = World::limited(7, 20, 1);
     world.join_as(1, sender(1));
     for index in 2..20 {
         world.join_as(index, relay(40));
     }
     world.run_secs(30);
-    let before = world.parents();
+    let since = world.net.events.len();
     for index in 0..20 {
         let (overlay, root) = (OVERLAY, contact(1));
         world.command(index, Command::Reroot { overlay, root });
     }
     world.run_secs(3);
     world.assert_is_tree();
-    let moved = (2..20).filter(|index| world.parents()[index] != before[index]);
-    assert_eq!(moved.count(), 1, "only the top relay has a new parent");
+    let orphaned = world.net.events[since..]
+        .iter()
+        .filter(|(_, node, event)| node.index() >= 2 && matches!(event, Event::Unattached { .. }));
+    assert_eq!(orphaned.count(), 1, "only the top relay loses its parent");
     assert_eq!((world.degree_max(0, 0), world.degree_max(1, 0)), (1, 1));
 }
 
 #[test]
 fn stranded_member_replaces_a_child_that_it_cannot_reach() {
-    let mut world = World::shaped(8, 3, 1);
+    let mut world = World::limited(8, 3, 1);
     world.lose(|_, to, body| to == id(1) && matches!(body, Body::Offer(_)));
     world.join_as(1, relay(20));
     world.join_as(2, relay(20));
@@ -322,10 +237,37 @@ fn stranded_member_replaces_a_child_that_it_cannot_reach() {
 }
 
 #[test]
-fn members_of_an_earlier_release_end_up_below_current_ones() {
-    let mut world = World::shaped(9, 8, 1);
+fn relay_takes_the_only_slot_when_its_parent_loses_its_capacity() {
+    let mut world = World::limited(12, 4, 1);
+    for index in 1..4 {
+        world.join_as(index, relay(20));
+    }
+    world.limit(1, relay(3));
+    world.run_secs(2);
+
+    world.assert_is_tree();
+    assert_eq!(world.status(1).unwrap().children, []);
+    assert_eq!(world.degree_max(0, 0), 1);
+}
+
+#[test]
+fn helper_gets_no_extra_slot_at_a_sender() {
+    let mut world = World::limited(13, 3, 1);
+    world.join_as(1, relay(20));
+    let (overlay, lends) = (OVERLAY, true);
+    world.command(2, Command::Lend { overlay, lends });
+    world.join_as(2, relay(50));
+    world.run_secs(5);
+
+    assert_eq!(world.parents()[&2], Some(1));
+    assert_eq!(world.status(0).unwrap().children.len(), 1);
+}
+
+#[test]
+fn members_that_ignore_the_limit_join_the_tree() {
+    let mut world = World::limited(9, 8, 1);
     for index in 1..8 {
-        // Without a shape, a member behaves like a release that ignores the new fields.
+        // Without a limit, a member behaves like a release that lacks `sender_copies`.
         let capacity = if index % 2 == 1 {
             Capacity::unlimited(12)
         } else {
@@ -335,13 +277,12 @@ fn members_of_an_earlier_release_end_up_below_current_ones() {
     }
     world.run_secs(30);
     world.assert_is_tree();
-    assert_eq!(world.status(0).unwrap().children[0].0.index() % 2, 0);
     assert_eq!(world.degree_max(0, 0), 1);
 }
 
 #[test]
-fn reserve_carries_the_members_when_regular_slots_run_out() {
-    let mut world = World::shaped(10, 8, 1);
+fn members_with_one_slot_each_form_a_chain() {
+    let mut world = World::limited(10, 8, 1);
     for index in 1..8 {
         world.join_as(index, relay(5));
     }
@@ -353,7 +294,7 @@ fn reserve_carries_the_members_when_regular_slots_run_out() {
 }
 
 #[test]
-fn running_spanner_becomes_a_shaped_tree() {
+fn running_spanner_becomes_a_tree() {
     let mut world = World::new(11, 12);
     world.k_milli = Some(2_000);
     world.join_all(Duration::from_secs(2));
