@@ -1,9 +1,13 @@
 //! Commands to the forwarding core, and the events and deliveries that it emits.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bytes::Bytes;
-use opus_core::{NodeId, OverlayId};
+use opus_core::{Contact, NodeId, OverlayId};
+use opus_crowd::Candidate;
 use opus_model::Class;
 
 use crate::{
@@ -173,6 +177,13 @@ pub enum Command {
         /// Epoch of the plan; 0 for no plan.
         epoch: u64,
     },
+    /// Concerns the partners from which this node fetches files and streams.
+    Crowd {
+        /// Target overlay.
+        overlay: OverlayId,
+        /// The command.
+        command: CrowdCommand,
+    },
     /// Concerns the measurement of this node's line.
     Line(crate::LineCommand),
     /// Stops forwarding under the overlay's installed plans. The node still receives their frames,
@@ -190,6 +201,22 @@ pub enum Command {
         /// Payload bytes.
         bytes: u64,
     },
+}
+
+/// A command that concerns an overlay's partners.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CrowdCommand {
+    /// Answers an [`Event::Sample`].
+    Candidates(Vec<Candidate>),
+    /// Sets what the node's owner lends. Initially the node serves without a limit.
+    Lend {
+        /// Whether it may serve the pieces of other nodes.
+        serves: bool,
+        /// The upload limit, bytes per second.
+        limit: Option<u64>,
+    },
+    /// Sets the nodes that may not be partners, although they may still have the key.
+    Revoked(BTreeSet<NodeId>),
 }
 
 /// A frame for a local sink.
@@ -303,9 +330,34 @@ pub enum Event {
         /// Payload of all frames that have arrived.
         bytes: u64,
     },
-    /// The local source of a complete flow has more frames than the tree takes. Repeated each
-    /// digest interval.
-    Backlog {
+    /// The node needs more partners. Answer with [`CrowdCommand::Candidates`].
+    Sample {
+        /// The overlay.
+        overlay: OverlayId,
+    },
+    /// Connect to a partner unless it is connected, and keep the connection.
+    Hold {
+        /// The overlay.
+        overlay: OverlayId,
+        /// The partner.
+        contact: Contact,
+    },
+    /// Undoes [`Event::Hold`].
+    Release {
+        /// The overlay.
+        overlay: OverlayId,
+        /// The former partner.
+        peer: NodeId,
+    },
+    /// The partners have begun or ceased to lack the upload for this node's stream.
+    Shed {
+        /// The overlay.
+        overlay: OverlayId,
+        /// Initially `false`.
+        is_shed: bool,
+    },
+    /// A receiver still fetches a local file that has ended. Emitted at most once a second.
+    FileRequested {
         /// The overlay.
         overlay: OverlayId,
     },

@@ -12,6 +12,7 @@
 mod activity;
 mod cursor;
 mod downstream;
+pub(crate) mod file;
 mod holds;
 mod opening;
 mod repair;
@@ -28,15 +29,17 @@ use opus_core::{NodeId, Offence, Time};
 use self::{
     cursor::Cursor,
     downstream::{Downstream, Presence},
+    file::{SharedFile, Spools},
     opening::Opening,
     retention::{evict, memory, shared_space, slots_max, space},
     ring::{Inserted, Ring, RingEntry},
 };
 use crate::{
+    bulk::piece,
     command::FrameResult,
     context::{Ctx, Timer},
     flow::FlowName,
-    header::{BODY_BYTES, Header, Hop, rewrite},
+    header::{BODY_BYTES, FLAG_LAST, Header, Hop, rewrite},
     peer::PeerIndex,
     predecessor::Statement,
     segments::{Segments, incarnation, incarnation_start},
@@ -46,6 +49,8 @@ use crate::{
 
 /// Received frames between two evictions. Evicting after each costs a relay a fifth more time.
 const EVICT_EVERY: u64 = 8;
+/// Frames that a reader loads from the disk at once.
+const READ_AHEAD: u64 = 8;
 
 /// This node's role in a flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -170,6 +175,17 @@ pub(crate) struct Complete {
     pub(crate) stats: FlowStats,
     /// Bytes of `ring` included in the node's total.
     counted_bytes: usize,
+    /// The latest file.
+    file: Option<Box<SharedFile>>,
+    spools: Spools,
+    /// One past the last frame that is no piece. Children cannot fetch the frames before it.
+    pushed_end: u64,
+    /// The highest piece in the ring; 0 if there is none.
+    last_piece: u64,
+    /// The crowd knows that the frames before this one are gone.
+    crowd_first: u64,
+    /// Whether the wait for the piece at the position has ended.
+    is_piece_lost: bool,
 }
 
 impl Complete {
@@ -190,6 +206,12 @@ impl Complete {
             window: SourceWindow::default(),
             stats: FlowStats::default(),
             counted_bytes: 0,
+            file: None,
+            spools: Spools::default(),
+            pushed_end: 0,
+            last_piece: 0,
+            crowd_first: 0,
+            is_piece_lost: false,
         }
     }
 
@@ -216,7 +238,7 @@ impl Complete {
             self.schedule_gap(ctx);
             return FrameResult::Dropped;
         }
-        let slots = slots_max(&self.ring, ctx);
+        let slots = self.slots_for(ctx, header.seq);
         let bytes = entry.frame.len() - BODY_BYTES;
         if self.ring.is_beyond(header.seq, slots) {
             self.jump_for(ctx, from, header.seq, &mut entry);
@@ -244,6 +266,12 @@ impl Complete {
         }
         self.stats.bytes += bytes as u64;
         self.stats.frames += 1;
+        self.on_pushed(ctx, header.seq);
+        if self.file.is_some() {
+            let payload = bytes.saturating_sub(ctx.policy.trailer_bytes());
+            self.on_file_frame(ctx, header.seq, payload, header.flags & FLAG_LAST != 0);
+            self.spool(ctx, header.seq);
+        }
         if self.ring.has_gap() {
             self.skip_what_is_gone(ctx);
             self.schedule_gap(ctx);
@@ -256,6 +284,15 @@ impl Complete {
         self.distribute(ctx, sinks);
         self.digest_if_due(ctx);
         FrameResult::Accepted
+    }
+
+    /// The span that the ring may have for the sake of frame `seq`.
+    fn slots_for(&self, ctx: &Ctx<'_>, seq: u64) -> usize {
+        if self.has_pieces() && self.ring.first().map(incarnation) == Some(incarnation(seq)) {
+            let held = self.ring.slots() + slots_max(&self.ring, ctx);
+            return self.file_of(seq).map_or(held, |_| file::SLOTS_MAX);
+        }
+        slots_max(&self.ring, ctx)
     }
 
     /// Whether the ring has space for `bytes`, if necessary after an eviction.
@@ -385,14 +422,17 @@ impl Complete {
     /// Extends the ring back to `seq`, and requests the frames from upstream. Returns `false` if
     /// the ring starts no later, or if the frames are known to be gone or would not fit.
     fn rewind(&mut self, ctx: &mut Ctx<'_>, seq: u64) -> bool {
-        let slots = slots_max(&self.ring, ctx);
         // A receiver from before a restart of the source needs all frames since then.
         let seq = seq.max(self.ring.first().map_or(0, incarnation_start));
+        let slots = self
+            .file_of(seq)
+            .map_or(slots_max(&self.ring, ctx), |_| file::SLOTS_MAX);
         let is_rewound = self.ring.first().is_some_and(|first| seq < first)
             && seq >= self.rewind_min
             && matches!(self.role, Role::Relay | Role::Former)
             && self.ring.rewind(seq, slots);
         if is_rewound {
+            self.drop_far_ahead(ctx);
             self.count_bytes(ctx);
             self.queue_digests(ctx);
             ctx.arm_tick();
@@ -403,7 +443,10 @@ impl Complete {
     /// Where to resume if the next frame is unavailable upstream. Always `None` for a former
     /// source, whose frames any neighbour may have.
     fn resumes_after(&self, from: Option<PeerIndex>) -> Option<u64> {
-        let position = self.ring.position()?;
+        let position = self
+            .ring
+            .position()
+            .filter(|&next| !self.expects_piece(next))?;
         let up = match from {
             Some(from) => self.upstreams.iter().find(|up| up.peer == from),
             None => self.upstreams.first(),
@@ -425,16 +468,26 @@ impl Complete {
 
     /// Puts this flow in a neighbour's ready queue if there are frames for it.
     pub(crate) fn mark_ready(&mut self, ctx: &mut Ctx<'_>, index: usize) {
+        let pushed_end = self.pushed_end();
         let link = &mut self.links[index];
         let Some(peer) = link.peer().filter(|_| !link.window.is_queued) else {
             return;
         };
-        if link.next(&self.ring).is_none() || !ctx.peers.get(peer).up {
+        if link.next(&self.ring, pushed_end).is_none() || !ctx.peers.get(peer).up {
             return;
         }
         link.window.is_queued = true;
         ctx.peers.get_mut(peer).ready.push_back(self.name.at);
         ctx.peers.wake(peer);
+    }
+
+    /// The end of the frames that all children get from this node.
+    fn pushed_end(&self) -> u64 {
+        if self.has_held_pieces() {
+            self.pushed_end.max(self.ring.current_first().unwrap_or(0))
+        } else {
+            u64::MAX
+        }
     }
 
     /// Writes frames for `peer` until `out` holds `budget` bytes. Returns whether more are pending.
@@ -445,19 +498,25 @@ impl Complete {
         out: &mut BytesMut,
         budget: usize,
     ) -> bool {
-        let here = Presence::Here(peer);
+        let (here, pushed_end) = (Presence::Here(peer), self.pushed_end());
         let Some(link) = self.links.iter_mut().find(|link| link.presence == here) else {
             return false;
         };
         let may_lack_key =
             ctx.former_key.is_some() && !link.has_former_key && self.role != Role::Former;
-        while let Some((seq, again)) = link.next(&self.ring) {
+        while let Some((seq, again)) = link.next(&self.ring, pushed_end) {
             if out.len() >= budget {
                 return true;
             }
             let Some(entry) = self.ring.get(seq) else {
                 break;
             };
+            if !entry.is_resident() {
+                link.window.is_queued = false;
+                (seq..seq + READ_AHEAD).for_each(|seq| self.load(ctx, seq));
+                self.on_file_requested(ctx);
+                return false;
+            }
             let hop = Hop {
                 seq: ctx.peers.get_mut(peer).sender.next_hop(),
                 clock_us: ctx.now.0,
@@ -465,14 +524,16 @@ impl Complete {
                 limit: entry.hop_limit,
                 flags: entry.delay_bound.hop_flags(),
             };
-            let copy =
-                may_lack_key.then(|| ctx.under_current_key(&entry.frame, entry.age(ctx.now)));
-            let sealed = copy
-                .as_ref()
-                .and_then(Option::as_ref)
-                .unwrap_or(&entry.frame);
+            let copy = if piece::is_piece(&entry.frame) {
+                Some(piece::to_frame(&ctx.key, &entry.frame))
+            } else if may_lack_key {
+                ctx.under_current_key(&entry.frame, entry.age(ctx.now))
+            } else {
+                None
+            };
+            let sealed = copy.as_ref().unwrap_or(&entry.frame);
             out.extend_from_slice(&rewrite(sealed, hop));
-            out.extend_from_slice(&entry.frame[BODY_BYTES..]);
+            out.extend_from_slice(&sealed[BODY_BYTES..]);
             link.window.on_written(seq, hop.seq);
             self.stats.copies += 1;
             self.stats.resent += u64::from(again);
@@ -491,7 +552,11 @@ impl Complete {
             acked = acked.min(cursor.acked(first));
         }
         for link in &self.links {
-            acked = acked.min(link.acked(first));
+            // A child may get a file from its partners although this ring has dropped it.
+            let kept = self
+                .file_of(link.ack.saturating_add(1))
+                .filter(|_| link.pulls);
+            acked = acked.min(link.acked(kept.map_or(first, |kept| kept.min(first))));
         }
         Some(acked)
     }
@@ -511,8 +576,12 @@ impl Complete {
     pub(crate) fn evict_stable(&mut self, ctx: &mut Ctx<'_>) {
         let acked = self.stable.min(self.acked().unwrap_or(0));
         let others = *ctx.ring_bytes - self.counted_bytes;
-        if evict(&mut self.ring, ctx, acked, others) && ctx.policy.keep_for.is_some() {
+        let kept_from = self.kept_from();
+        if evict(&mut self.ring, ctx, acked, kept_from, others) && ctx.policy.keep_for.is_some() {
             self.rewind_min = self.rewind_min.max(self.ring.first().unwrap_or(0));
+        }
+        if self.file.is_some() || self.last_piece > 0 {
+            self.evict_files(ctx, acked);
         }
         self.count_bytes(ctx);
     }
@@ -521,6 +590,7 @@ impl Complete {
         let bytes = memory(&self.ring, ctx);
         *ctx.ring_bytes = *ctx.ring_bytes - self.counted_bytes + bytes;
         self.counted_bytes = bytes;
+        self.sync_crowd(ctx);
     }
 
     /// Evicts expired frames, and compacts those that arrived by `before`. Returns whether any
@@ -551,6 +621,7 @@ impl Complete {
     pub(crate) fn close(&mut self, ctx: &mut Ctx<'_>) {
         *ctx.ring_bytes -= self.counted_bytes;
         self.counted_bytes = 0;
+        self.close_files(ctx);
         ctx.timers.clear(Timer::Gap(self.name.at));
     }
 

@@ -1,15 +1,23 @@
 //! The node state that all flows share, and the timers and output queues in it.
 
-use std::{borrow::Cow, collections::VecDeque, time::Duration};
+use std::{
+    borrow::Cow,
+    collections::{HashMap, VecDeque},
+    hash::BuildHasherDefault,
+    time::Duration,
+};
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, Offence, Time, Timers};
+use opus_crowd::Crowd;
 
 use crate::{
+    bulk::{disk::Disk, partners::Partners, piece},
     command::{Delivery, Event, Notice},
     config::{self, Config},
     flow::FlowRef,
-    header::{BODY_BYTES, FrameKind, Header, is_authentic, resealed},
+    hasher::IdHasher,
+    header::{BODY_BYTES, FLAG_PULLS, FrameKind, Header, is_authentic, resealed},
     peer::{PeerIndex, PendingControl, table::Peers},
     policy::Policy,
 };
@@ -40,6 +48,10 @@ pub(crate) enum Timer {
     Line,
     /// The senders in the overlay of this slot may sign frames again.
     Signing(u16),
+    /// The crowd of the overlay in this slot has work.
+    Crowd(u16),
+    /// A piece of a local stream has gathered frames for long enough.
+    Pack(FlowRef),
 }
 
 impl Timer {
@@ -50,6 +62,8 @@ impl Timer {
             Self::Silence(_) => "silent flow",
             Self::Keepalive(_) => "keepalives",
             Self::Signing(_) => "limit of signed frames",
+            Self::Crowd(_) => "partners",
+            Self::Pack(_) => "unfinished piece",
             Self::Line => "line queries",
             Self::Gap(_) => "gap in a flow",
             Self::Reorder(_) => "missing timed frame",
@@ -67,6 +81,7 @@ pub(crate) struct Outputs {
     pub(crate) deliveries: VecDeque<Delivery>,
     /// Bounded like `events`.
     pub(crate) notices: VecDeque<Notice>,
+    pub(crate) disk: Disk,
 }
 
 impl Outputs {
@@ -85,10 +100,19 @@ impl Outputs {
     }
 }
 
+/// The flows of all open overlays, by their tags.
+pub(crate) type FlowTags = HashMap<u64, FlowRef, BuildHasherDefault<IdHasher>>;
+
 /// The shared node state that a flow can use while it handles one input.
 pub(crate) struct Ctx<'a> {
     pub(crate) now: Time,
+    pub(crate) me: NodeId,
     pub(crate) config: &'a Config,
+    pub(crate) tags: &'a FlowTags,
+    /// The overlay's crowd, once it has had bulk or a greeting.
+    pub(crate) partners: &'a mut Option<Box<Partners>>,
+    /// The rate at which the line takes pieces, bytes per second.
+    pub(crate) piece_rate: u64,
     pub(crate) peers: &'a mut Peers,
     pub(crate) out: &'a mut Outputs,
     pub(crate) timers: &'a mut Timers<Timer>,
@@ -113,6 +137,10 @@ pub(crate) struct Ctx<'a> {
 }
 
 impl Ctx<'_> {
+    pub(crate) fn crowd(&mut self) -> Option<&mut Crowd> {
+        self.partners.as_mut().map(|partners| &mut partners.crowd)
+    }
+
     /// Schedules a tick in one digest interval, unless one is pending.
     pub(crate) fn arm_tick(&mut self) {
         if !*self.ticking {
@@ -143,7 +171,8 @@ impl Ctx<'_> {
 
     /// The part of an accepted data `frame` that programs receive.
     pub(crate) fn payload(&self, frame: &Bytes) -> Bytes {
-        frame.slice(BODY_BYTES..frame.len() - self.policy.trailer_bytes())
+        let trailer = self.policy.trailer_bytes() + piece::trailer_bytes(frame);
+        frame.slice(BODY_BYTES..frame.len() - trailer)
     }
 
     /// Verifies the tag of `frame` against the current and the previous key. A signed overlay has
@@ -188,7 +217,7 @@ impl Ctx<'_> {
         let state = self.peers.get_mut(peer);
         let hop_flags = state.sender.hop_flags();
         let header = Header {
-            flags: control.flags,
+            flags: control.flags | FLAG_PULLS,
             seq: control.seq,
             ..Header::control(self.now, state.sender.next_hop(), control.kind, tag)
         };

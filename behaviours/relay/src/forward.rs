@@ -1,10 +1,6 @@
 //! [`Forward`]: the entry points of the forwarding core, and their dispatch to overlays.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    hash::BuildHasherDefault,
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{Deadline, NodeId, Offence, OverlayId, Time, Timers};
@@ -13,10 +9,9 @@ use self::early::EarlyFrames;
 use crate::{
     command::{Command, Delivery, Event, FrameResult, Notice},
     config::{self, Config},
-    context::{Ctx, Outputs, Timer},
+    context::{Ctx, FlowTags, Outputs, Timer},
     flow::{FlowId, FlowRef},
-    hasher::IdHasher,
-    header::{BODY_BYTES, FrameKind, Header, is_parallel},
+    header::{BODY_BYTES, FLAG_PIECE, FLAG_PULLS, FrameKind, Header, is_parallel},
     line::LineMeter,
     overlay::{OpenOverlay, STREAMS, failover::wire::EDGE_TAG, senders::DELISTED_MAX},
     peer::{PeerIndex, table::Peers},
@@ -28,6 +23,7 @@ use crate::{
 
 pub use self::transmit::{ParallelBatch, Purpose};
 
+mod crowd;
 mod early;
 mod line;
 mod receive;
@@ -47,7 +43,7 @@ pub struct Forward {
     peers: Peers,
     overlays: Vec<Option<OpenOverlay>>,
     slots: BTreeMap<OverlayId, u16>,
-    tags: HashMap<u64, FlowRef, BuildHasherDefault<IdHasher>>,
+    tags: FlowTags,
     sinks: SinkTable,
     used_sequences: UsedSequences,
     out: Outputs,
@@ -58,6 +54,8 @@ pub struct Forward {
     keep_share: usize,
     early: EarlyFrames,
     line: LineMeter,
+    /// See [`Self::piece_bytes`].
+    piece_bytes: u64,
 }
 
 /// The local sinks.
@@ -78,16 +76,17 @@ impl Forward {
             peers: Peers::default(),
             overlays: Vec::new(),
             slots: BTreeMap::new(),
-            tags: HashMap::default(),
+            tags: FlowTags::default(),
             sinks: SinkTable::default(),
             used_sequences: UsedSequences::default(),
             out: Outputs::default(),
-            timers: Timers::new(3 + 2 * config.overlays_max + 5 * flows),
+            timers: Timers::new(3 + 3 * config.overlays_max + 6 * flows),
             ticking: false,
             ring_bytes: 0,
             keep_share: usize::MAX,
             early: EarlyFrames::default(),
             line: LineMeter::default(),
+            piece_bytes: 0,
             config,
             me,
         }
@@ -160,6 +159,7 @@ impl Forward {
                 start,
             } => self.add_sink(now, overlay, att, Starts::new(&start)),
             Command::SinkGone { overlay, att } => self.remove_sink(now, overlay, att),
+            Command::Crowd { overlay, command } => self.on_crowd_command(now, overlay, command),
             Command::Line(command) => self.on_line_command(now, command),
             Command::Taken { att, frames, .. } => self.taken(now, att, frames),
         }
@@ -169,6 +169,7 @@ impl Forward {
     pub fn link_up(&mut self, now: Time, peer: NodeId) {
         if let Some(at) = self.peers.intern(peer, &self.config) {
             self.set_channel(now, at, true);
+            self.reconnect_crowds(now, peer);
         }
     }
 
@@ -177,6 +178,7 @@ impl Forward {
         if let Some(at) = self.peers.find(peer) {
             self.set_channel(now, at, false);
             self.peers.release(at);
+            self.reconnect_crowds(now, peer);
         }
     }
 
@@ -193,8 +195,15 @@ impl Forward {
             self.peers
                 .get_mut(peer)
                 .on_hop(now, config::GAP_DELAY, hop_seq, header.hop_clock);
+        if header.kind != FrameKind::Data {
+            self.peers.get_mut(peer).pulls |= header.flags & FLAG_PULLS != 0;
+        } else if header.flags & FLAG_PIECE != 0 {
+            self.doubt_clock(now, peer, transit);
+            return self.on_piece(now, peer, &header, frame, transit);
+        }
         if header.flow == EDGE_TAG && header.kind == FrameKind::Top {
             let result = self.on_line_frame(now, peer, &header, &frame);
+            let result = result.or_else(|| self.on_bulk_frame(now, peer, &header, &frame));
             return result.unwrap_or_else(|| self.on_keepalive(now, peer, &header, &frame));
         }
         let Some((at, may_send)) = self.may_send(now, peer, &header) else {
@@ -271,12 +280,16 @@ impl Forward {
         let start = out.len();
         let budget = budget.min(start.saturating_add(self.peers.get(at).room()));
         let space = budget.saturating_sub(start);
-        let reserve = if self.peers.get(at).ready.is_empty() {
-            0
-        } else {
+        let reserve = if self.peers.get(at).has_ordered() {
             space / 4
+        } else {
+            0
         };
         self.write_timed(now, at, out, budget - reserve.min(budget));
+        while out.len() < budget - reserve.min(budget)
+            && self.write_piece(now, at, true, out).is_some()
+        {}
+
         while out.len() < budget
             && let Some(flow) = self.peers.get_mut(at).ready.pop_front()
         {
@@ -288,6 +301,7 @@ impl Forward {
                 self.peers.get_mut(at).ready.push_back(flow);
             }
         }
+        while out.len() < budget && self.write_piece(now, at, false, out).is_some() {}
         self.write_timed(now, at, out, budget);
         // Among the owner's frames, padding would escape the pace.
         if out.len() == start {
@@ -424,6 +438,14 @@ impl Forward {
                 Timer::Signing(slot) => {
                     self.with_slot(now, slot, |it, ctx| it.signatures.on_timer(ctx));
                 }
+                Timer::Crowd(slot) => {
+                    self.with_slot(now, slot, OpenOverlay::on_crowd_timer);
+                }
+                Timer::Pack(at) => {
+                    self.with_slot(now, at.overlay, |overlay, ctx| {
+                        overlay.on_pack_timer(ctx, at)
+                    });
+                }
                 Timer::Silence(at) => {
                     self.with_slot(now, at.overlay, |overlay, ctx| overlay.on_silence(ctx, at));
                 }
@@ -523,9 +545,15 @@ impl Forward {
         slot: u16,
         act: impl FnOnce(&mut OpenOverlay, &mut Ctx<'_>) -> R,
     ) -> Option<R> {
+        let piece_rate = self.piece_rate();
         let overlay = self.overlays.get_mut(slot as usize)?.as_mut()?;
+        let mut partners = overlay.partners.take();
         let mut ctx = Ctx {
             now,
+            me: self.me,
+            tags: &self.tags,
+            partners: &mut partners,
+            piece_rate,
             config: &self.config,
             peers: &mut self.peers,
             out: &mut self.out,
@@ -540,7 +568,13 @@ impl Forward {
             former_key: overlay.keys.former.map(|(key, _)| key),
             rekeyed_at: overlay.keys.former.map_or(Time::ZERO, |(_, at)| at),
         };
-        Some(act(overlay, &mut ctx))
+        let result = act(overlay, &mut ctx);
+
+        overlay.partners = ctx.partners.take();
+        if let Some(partners) = &mut overlay.partners {
+            partners.drain(&mut ctx);
+        }
+        Some(result)
     }
 
     fn set_channel(&mut self, now: Time, at: PeerIndex, up: bool) {

@@ -13,6 +13,8 @@ use aegis::aegis256::Aegis256Mac;
 use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, OverlayId, Time};
 
+use crate::bulk::piece::is_piece;
+
 /// Maximum size of a payload.
 pub(crate) const PAYLOAD_MAX: usize = 64 * 1024;
 /// Bytes that follow the payload of a signed frame.
@@ -23,6 +25,9 @@ pub const HEADER_BYTES: usize = 64;
 pub(crate) const BODY_BYTES: usize = HEADER_BYTES - 4;
 /// Maximum value of the length field, which only a signed frame may reach.
 pub const FRAME_MAX: usize = BODY_BYTES + PAYLOAD_MAX + SIGNATURE_BYTES;
+/// The same for a piece, which adds its own signature, and in a stream a few fields and a second
+/// one for parity. Only partners get such frames.
+pub const PIECE_MAX: usize = FRAME_MAX + 192;
 /// Position of the fields that no hop changes, in a header without its length field.
 pub(crate) const SOURCE_FIELDS: Range<usize> = 16..44;
 
@@ -75,6 +80,13 @@ pub(crate) const FLAG_DETACHED: u16 = 1024;
 pub(crate) const FLAG_MIDSTREAM: u16 = 2048;
 /// The acknowledgement of a digest omits a receiver that was left behind. Released nodes ignore it.
 pub(crate) const FLAG_LEFT_BEHIND: u16 = 4096;
+
+/// The data frame is a piece; see [`crate::bulk::piece`].
+pub(crate) const FLAG_PIECE: u16 = 8192;
+/// The piece is the parity of those before it.
+pub(crate) const FLAG_PARITY: u16 = 16384;
+/// The sender of a control frame fetches pieces itself. Released nodes never set it.
+pub(crate) const FLAG_PULLS: u16 = 32768;
 
 /// Delivery flag: the sink lost frames before this one.
 pub(crate) const DELIVERY_GAP: u8 = 2;
@@ -171,7 +183,7 @@ impl Header {
     pub fn read(body: &[u8]) -> Result<Self, BadFrame> {
         let len = body.len();
         let head: &[u8; BODY_BYTES] = match body.first_chunk() {
-            Some(head) if len <= FRAME_MAX => head,
+            Some(head) if len <= FRAME_MAX || (len <= PIECE_MAX && is_piece(head)) => head,
             Some(_) | None => return Err(BadFrame::Length(len)),
         };
         if head[16] != VERSION {

@@ -63,6 +63,12 @@
 //!
 //! With many senders, each flow takes the tree as undirected and points it at its sender.
 //!
+//! # Bulk
+//!
+//! Files ([`Forward::begin_file`]) and streams under [`Policy::with_pieces`] travel as signed
+//! pieces, which members fetch from their partners (`opus-crowd`). The driver dials the partners
+//! ([`Event::Hold`]), and keeps files on its disk ([`Forward::poll_disk`]).
+//!
 //! # Kept frames
 //!
 //! Under a [`Policy`], every node keeps the latest frames of both classes, within its
@@ -79,8 +85,8 @@
 //! # Out of scope
 //!
 //! `opus-overlay` chooses the edges. `opus-site` chooses class and redundancy, distributes plans
-//! and authenticates their source. The drivers own sockets and channels. Parity frames are accepted
-//! and ignored.
+//! and authenticates their source. The drivers own sockets and channels. Frames of the kind `Parity` are
+//! accepted and ignored.
 //!
 //! # Limitations
 //! - A lost child with sinks blocks the source for the policy's patience once the window is full,
@@ -104,6 +110,7 @@
 
 #![forbid(unsafe_code)]
 
+mod bulk;
 mod command;
 mod complete;
 mod config;
@@ -133,8 +140,12 @@ mod stats;
 mod timed;
 mod used_sequences;
 
+pub use opus_crowd::{Candidate, CrowdStatus, PartnerStatus};
+
 pub use crate::{
-    command::{Command, Delivery, Event, FrameResult, Notice},
+    bulk::disk::{DiskJob, DiskResult, MemoryDisk},
+    command::{Command, CrowdCommand, Delivery, Event, FrameResult, Notice},
+    complete::file::FileStatus,
     config::{BufferConfig, CompleteConfig, Config, SinkConfig, TimedConfig},
     dedup::{Dedup, DedupResult},
     flow::{FlowId, program_id},
@@ -142,7 +153,7 @@ pub use crate::{
     forward::{Forward, ParallelBatch, Purpose},
     header::{
         BadFrame, FLAG_ACK_NOW, FLAG_COMPLETE, FLAG_LAST, FLAG_SEALED, FLAG_STANDBY, FRAME_MAX,
-        FrameKind, HEADER_BYTES, Header, flow_tag,
+        FrameKind, HEADER_BYTES, Header, PIECE_MAX, flow_tag,
     },
     install::{InboundLink, Install, InstallError, OutboundLink, PrimaryLink},
     line::{LineCommand, LineEstimate, Uploaded},

@@ -215,7 +215,7 @@ impl LineMeter {
         report: Report,
     ) {
         let has_backlog = peers.get(at).has_frames() || self.pads(at);
-        let is_ordered = !peers.get(at).ready.is_empty() || self.pads(at);
+        let is_ordered = peers.get(at).has_ordered() || self.pads(at);
         let Some(link) = peers.link_mut(at) else {
             return;
         };

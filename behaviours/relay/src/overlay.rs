@@ -8,12 +8,14 @@ use opus_model::Class;
 
 pub(crate) use self::flows::STREAMS;
 use self::{
+    crowd::CrowdTerms,
     failover::Failover,
     flows::{Flow, SourceFlows, close_stream},
     mesh::Mesh,
     signed::SignatureGates,
 };
 use crate::{
+    bulk::partners::Partners,
     complete::{Complete, Role},
     config,
     context::Ctx,
@@ -25,6 +27,7 @@ use crate::{
     timed::Timed,
 };
 
+mod crowd;
 mod dispatch;
 pub(crate) mod failover;
 pub(crate) mod flows;
@@ -59,6 +62,9 @@ pub(crate) struct OpenOverlay {
     pub(crate) policy: Policy,
     pub(crate) sinks: Vec<LocalSink>,
     pub(crate) signatures: SignatureGates,
+    /// The crowd. While the overlay handles an input, it is in [`Ctx::partners`] instead.
+    pub(crate) partners: Option<Box<Partners>>,
+    terms: CrowdTerms,
 }
 
 /// The keys of an overlay's frame tags.
@@ -97,6 +103,8 @@ impl OpenOverlay {
             policy,
             sinks: Vec::new(),
             signatures: SignatureGates::new(id),
+            partners: None,
+            terms: CrowdTerms::default(),
         }
     }
 
@@ -447,6 +455,10 @@ impl OpenOverlay {
     pub(crate) fn on_tick(&mut self, ctx: &mut Ctx<'_>) -> (Option<SourceFlows>, bool) {
         let mut busy = self.class == Class::Complete && self.lose_patience(ctx);
         let mesh = self.mesh.as_ref().map_or(&[][..], |mesh| mesh.neighbours());
+        let pushed = self
+            .failover
+            .as_ref()
+            .map_or(&[][..], |failover| failover.targets());
         for (at, stream) in self.streams.iter_mut().enumerate() {
             let Some(stream) = stream else { continue };
             let neighbours = if Self::is_mesh_slot(at) {
@@ -460,7 +472,7 @@ impl OpenOverlay {
             }
             for flow in stream.flows.iter_mut().flatten() {
                 busy |= match flow {
-                    Flow::Timed(flow) => flow.on_tick(ctx, neighbours, &mut self.sinks),
+                    Flow::Timed(flow) => flow.on_tick(ctx, neighbours, pushed, &mut self.sinks),
                     Flow::Complete(flow) => flow.on_tick(ctx, &mut self.sinks),
                 };
             }
@@ -482,6 +494,7 @@ impl OpenOverlay {
         for stream in self.streams.iter_mut().flatten() {
             close_stream(ctx, stream, &mut self.sinks);
         }
+        self.close_crowd(ctx);
         if let Some(failover) = self.failover.take() {
             failover.close(ctx);
         }

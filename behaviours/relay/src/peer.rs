@@ -9,7 +9,7 @@ pub(crate) mod table;
 
 use std::{collections::VecDeque, time::Duration};
 
-use opus_core::{Bucket, NodeId, Time};
+use opus_core::{Bucket, NodeId, OverlayId, Time};
 
 use self::{line_link::LineLink, losses::LinkLosses, receiver::HopReceiver, sender::HopSender};
 use crate::{config::Config, flow::FlowRef, queue::Queue};
@@ -47,13 +47,29 @@ pub(crate) enum PendingControl {
     Holdings(u16),
     /// Answers the latest query about the neighbour's line.
     Report,
+    /// The message of the crowd in this slot.
+    Crowd(u16),
+    /// Ends or refuses a partnership in this overlay, which may be closed.
+    Farewell(OverlayId),
+}
+
+/// A crowd that has pieces for a neighbour.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PendingUpload {
+    pub(crate) slot: u16,
+    /// Whether the pieces have a deadline, and tolerate reordering.
+    pub(crate) is_stream: bool,
 }
 
 impl PendingControl {
-    /// Whether this is a per-frame reply, which tolerates reordering.
+    /// Whether this is a per-frame reply or for a partner, and so tolerates reordering.
     pub(crate) const fn is_reply(&self) -> bool {
         match self {
-            Self::Ack(..) | Self::Cannot(..) | Self::Nack(..) => true,
+            Self::Ack(..)
+            | Self::Cannot(..)
+            | Self::Nack(..)
+            | Self::Crowd(_)
+            | Self::Farewell(_) => true,
             Self::Digest(_)
             | Self::Top(_)
             | Self::Fetch(_)
@@ -76,8 +92,13 @@ pub(crate) struct RelayPeer {
     pub(crate) losses: LinkLosses,
     /// Present while the channel crosses this node's line.
     pub(crate) line: Option<Box<LineLink>>,
-    /// One-way delay from the probe.
+    /// One-way delay from the probe, or else from the reports on the line.
     pub(crate) delay: Duration,
+    is_probed: bool,
+    /// Whether its release fetches pieces, so that these are not pushed to it.
+    pub(crate) pulls: bool,
+    /// Crowds with pieces to send, each listed once.
+    pub(crate) uploads: VecDeque<PendingUpload>,
     /// Queued timed frames.
     pub(crate) timed: Queue,
     /// Queued control frames. Each flow queues at most one digest, top and fetch, and `route`
@@ -123,6 +144,9 @@ impl RelayPeer {
             losses: LinkLosses::default(),
             line: None,
             delay: Duration::ZERO,
+            is_probed: false,
+            pulls: false,
+            uploads: VecDeque::new(),
             timed: Queue::new(config.timed.queue_frames, config.timed.queue_bytes),
             control: VecDeque::new(),
             ready: VecDeque::new(),
@@ -176,7 +200,36 @@ impl RelayPeer {
     }
 
     pub(crate) fn has_frames(&self) -> bool {
-        !self.timed.is_empty() || !self.ready.is_empty()
+        !self.timed.is_empty() || !self.ready.is_empty() || !self.uploads.is_empty()
+    }
+
+    /// Whether frames or pieces with a deadline wait.
+    pub(crate) fn has_timed(&self) -> bool {
+        !self.timed.is_empty() || self.uploads.iter().any(|pending| pending.is_stream)
+    }
+
+    /// Whether frames or pieces wait that take the ordered substream.
+    pub(crate) fn has_ordered(&self) -> bool {
+        !self.ready.is_empty() || self.uploads.iter().any(|pending| !pending.is_stream)
+    }
+
+    pub(crate) const fn set_delay(&mut self, one_way: Duration) {
+        (self.delay, self.is_probed) = (one_way, true);
+    }
+
+    /// Takes the delay of a partner from its reports, since the probe watches only tree edges.
+    pub(crate) fn adopt_round_trip(&mut self) {
+        if let Some(round_trip) = self.round_trip().filter(|_| !self.is_probed && self.pulls) {
+            self.delay = round_trip / 2;
+        }
+    }
+
+    /// The least round trip, once a report has shown it. It is zero on a local link.
+    pub(crate) fn round_trip(&self) -> Option<Duration> {
+        match &self.line {
+            Some(link) => link.answers().then(|| link.round_trip()),
+            None => Some(2 * self.delay),
+        }
     }
 
     /// Bytes of data frames that the link's window admits.
@@ -189,6 +242,8 @@ impl RelayPeer {
         self.timed.clear();
         self.control.clear();
         self.ready.clear();
+        self.uploads.clear();
+        self.pulls = false;
         self.losses = LinkLosses::default();
         self.receiver.reset();
         self.line = None;

@@ -54,6 +54,8 @@ pub struct Policy {
     pub(crate) has_failover: bool,
     /// See [`Self::with_signatures`].
     pub(crate) is_signed: bool,
+    /// See [`Self::with_pieces`]; 0 without pieces.
+    pub(crate) piece_copies: u8,
 }
 
 impl Policy {
@@ -74,6 +76,7 @@ impl Policy {
             keep_for: Some(keep_for),
             has_failover: false,
             is_signed: false,
+            piece_copies: 0,
         }
     }
 
@@ -85,6 +88,14 @@ impl Policy {
     #[must_use]
     pub const fn with_failover(mut self) -> Self {
         self.has_failover = true;
+        self
+    }
+
+    /// This policy with timed frames as pieces, of which a sender's node deals `copies` to its
+    /// partners. It needs [`Self::with_failover`].
+    #[must_use]
+    pub const fn with_pieces(mut self, copies: u8) -> Self {
+        self.piece_copies = copies;
         self
     }
 
@@ -133,6 +144,7 @@ impl Policy {
             keep_for: None,
             has_failover: false,
             is_signed: false,
+            piece_copies: 0,
         }
     }
 

@@ -29,6 +29,8 @@ pub(crate) struct Queued {
     pub(crate) delay_ack: bool,
     /// Whether this node can retransmit the frame on request.
     pub(crate) retransmittable: bool,
+    /// Whether the frame travels in a piece, so that only released nodes need it pushed.
+    pub(crate) is_dealt: bool,
 }
 
 impl Queued {
@@ -41,6 +43,7 @@ impl Queued {
             hop_limit,
             delay_ack: false,
             retransmittable: false,
+            is_dealt: false,
         }
     }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::{
+    bulk::piece,
     header::{BODY_BYTES, DELIVERY_CONTINUED, DELIVERY_LAST, delivery_flags},
     policy::Policy,
 };
@@ -60,6 +61,6 @@ pub(crate) fn flags_without_end(frame: &[u8], policy: &Policy) -> Option<u8> {
 }
 
 fn is_end_marker(frame: &[u8], policy: &Policy) -> bool {
-    frame.len() == BODY_BYTES + policy.trailer_bytes()
+    frame.len() == BODY_BYTES + policy.trailer_bytes() + piece::trailer_bytes(frame)
         && delivery_flags(frame) & (DELIVERY_LAST | DELIVERY_CONTINUED) == DELIVERY_LAST
 }

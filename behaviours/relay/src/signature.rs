@@ -6,10 +6,12 @@
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use opus_core::NodeId;
 
-use crate::header::{BODY_BYTES, Header, SOURCE_FIELDS};
+use crate::header::{BODY_BYTES, Header, SIGNATURE_BYTES, SOURCE_FIELDS};
 
 /// Separates frames from everything else that a node's key signs.
 const DOMAIN: &[u8] = b"opus/frame/1";
+/// The same for pieces, which a node must not take for signed frames.
+const PIECE_DOMAIN: &[u8] = b"opus/piece/1";
 
 /// The keys with which a node signs and verifies frames. The default can only verify.
 #[derive(Clone, Debug, Default)]
@@ -41,9 +43,15 @@ impl FrameKeys {
 
     /// Returns `payload`, followed by its signature if this node can sign.
     pub(crate) fn sign(&self, header: &Header, payload: &[u8]) -> Vec<u8> {
-        let statement = statement(&header.write(0)[4..], payload);
+        let statement = statement(DOMAIN, &header.write(0)[4..], payload);
         let signature = self.own.as_ref().map(|key| key.sign(&statement).to_bytes());
         [payload, signature.as_slice().as_flattened()].concat()
+    }
+
+    /// The signature of a piece with the header `head` and `content`; zeros without a key.
+    pub(crate) fn sign_piece(&self, head: &[u8], content: &[u8]) -> [u8; SIGNATURE_BYTES] {
+        let sign = |key: &SigningKey| key.sign(&statement(PIECE_DOMAIN, head, content)).to_bytes();
+        self.own.as_deref().map_or([0; SIGNATURE_BYTES], sign)
     }
 
     /// The public key of `node`; `None` if its id is not one.
@@ -57,17 +65,26 @@ impl FrameKeys {
 
 /// Whether the frame `body`, which must hold a whole header, ends with a signature by `key`.
 pub(crate) fn is_signed_by(key: &VerifyingKey, body: &[u8]) -> bool {
+    verify(DOMAIN, key, body)
+}
+
+/// The same for a piece.
+pub(crate) fn is_piece_of(key: &VerifyingKey, body: &[u8]) -> bool {
+    verify(PIECE_DOMAIN, key, body)
+}
+
+fn verify(domain: &[u8], key: &VerifyingKey, body: &[u8]) -> bool {
     let Some((payload, signature)) = body[BODY_BYTES..].split_last_chunk() else {
         return false;
     };
     let signature = Signature::from_bytes(signature);
-    key.verify_strict(&statement(body, payload), &signature)
+    key.verify_strict(&statement(domain, body, payload), &signature)
         .is_ok()
 }
 
-fn statement(head: &[u8], payload: &[u8]) -> Vec<u8> {
+fn statement(domain: &[u8], head: &[u8], payload: &[u8]) -> Vec<u8> {
     [
-        DOMAIN,
+        domain,
         &head[SOURCE_FIELDS],
         blake3::hash(payload).as_bytes(),
     ]

@@ -11,6 +11,8 @@ mod history;
 mod keeping;
 mod kept;
 mod pace;
+mod packer;
+pub(crate) mod pieces;
 mod recent;
 mod reorder;
 mod served;
@@ -26,6 +28,7 @@ use self::{
     eager::EagerPeers,
     history::History,
     pace::Pace,
+    pieces::StreamPieces,
     recent::RecentFrames,
     reorder::{Arrival, OrderedFrame, Released, ReorderBuffer},
     served::ServedChildren,
@@ -70,6 +73,8 @@ pub(crate) struct Timed {
     /// Sinks that had frames of this flow before it opened. Bounded by the sinks.
     resumed: Vec<keeping::ResumedSink>,
     pace: Pace,
+    /// Present in an overlay with a crowd.
+    pieces: Option<Box<StreamPieces>>,
     pub(crate) stats: FlowStats,
     reported: ReportedCounts,
 }
@@ -98,6 +103,7 @@ impl Timed {
             history: None,
             resumed: Vec::new(),
             pace: Pace::default(),
+            pieces: None,
             stats: FlowStats::default(),
             reported: ReportedCounts::default(),
         }
@@ -204,6 +210,7 @@ impl Timed {
                 seq: header.seq,
                 frame: (!late).then(|| item.frame.clone()),
                 deadline: item.expires,
+                has_waited: false,
             };
             self.arrange(ctx, frame, sinks);
         }
@@ -256,7 +263,8 @@ impl Timed {
             let eager = self.eager.as_ref();
             let is_pruned = eager.is_some_and(|eager| eager.is_pruned_by(ctx.now, target));
             let is_served = self.is_served(ctx, target, copy.epoch);
-            if Some(target) == copy.from || is_served || is_pruned {
+            let is_fetched = item.is_dealt && ctx.peers.get(target).pulls;
+            if Some(target) == copy.from || is_served || is_pruned || is_fetched {
                 continue;
             }
             let peer = ctx.peers.get_mut(target);
@@ -338,6 +346,7 @@ impl Timed {
             seq,
             frame,
             deadline,
+            ..
         } = ordered;
         self.stats.offered += 1;
         let Some(frame) = frame.filter(|_| ctx.now <= deadline) else {
@@ -408,7 +417,10 @@ impl Timed {
             self.stats.bytes += payload.len() as u64;
             self.keep(ctx, seq, &frame, Duration::ZERO, sinks);
             self.deliver(ctx, seq, &frame, sinks);
-            let item = Queued::new(ctx.now, frame, expires, config::HOPS_MAX);
+            let item = Queued {
+                is_dealt: self.pack(ctx, &header, &payload),
+                ..Queued::new(ctx.now, frame, expires, config::HOPS_MAX)
+            };
             let copy = FrameCopy {
                 seq,
                 epoch,
@@ -436,17 +448,19 @@ impl Timed {
         epoch
     }
 
-    /// Runs periodic work. Returns whether another tick is needed.
+    /// Runs periodic work. Tops go to `targets`, and unpacked frames to `pushed`. Returns whether another tick is needed.
     pub(crate) fn on_tick(
         &mut self,
         ctx: &mut Ctx<'_>,
         targets: &[PeerIndex],
+        pushed: &[PeerIndex],
         sinks: &mut [LocalSink],
     ) -> bool {
         let is_planned = self.route.as_mut().is_some_and(|route| route.on_tick(ctx));
         let has_pending = self.report_counts(ctx, !sinks.is_empty())
             | self.recent.expire(ctx)
-            | self.serve_kept(ctx, sinks);
+            | self.serve_kept(ctx, sinks)
+            | self.tick_pieces(ctx, pushed, sinks);
         self.announce_top(ctx, targets) || is_planned || has_pending
     }
 
@@ -475,6 +489,7 @@ impl Timed {
         ctx.timers.clear(Timer::Gap(self.name.at));
         ctx.timers.clear(Timer::Silence(self.name.at));
         self.recent.clear(ctx);
+        self.close_pieces(ctx);
         if let Some(history) = &mut self.history {
             history.kept.clear(ctx);
         }

@@ -92,6 +92,8 @@ pub(crate) enum Interest {
     Watch,
     /// Its replica confirms the list from our agent.
     Witness,
+    /// It exchanges pieces with us, or is asked to.
+    Partner,
 }
 
 impl Ctx {

@@ -7,6 +7,7 @@
 //! - `join.rs`: joining, announcing this node as the root, and leaving.
 //! - `report.rs`: member reports on their way to the root.
 //! - `forward.rs`: configuration of the relay.
+//! - `crowd.rs`: the partners for files and streams.
 //! - `census.rs`: the sender list, and the members that programs see.
 //! - `helper.rs`: requesting a helper, and acting as one.
 
@@ -32,6 +33,7 @@ use crate::{
 };
 
 pub(crate) mod census;
+mod crowd;
 mod forward;
 mod helper;
 mod helper_state;
@@ -97,6 +99,7 @@ struct Registration {
     relay: Option<([u8; 32], forward::RelayMode)>,
     /// The delivery policy that the relay received last.
     policy: Option<opus_relay::Policy>,
+    crowd: crowd::SentTerms,
     /// Whether the root that admitted this node runs a release without programs and censuses.
     has_old_root: bool,
     /// The root given to the overlay machine, while that is a member.

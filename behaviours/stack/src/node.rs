@@ -428,8 +428,18 @@ impl<E: Envelope> Node<E> {
     }
 
     fn step_relay(&mut self, now: Time) -> bool {
-        let overlays = self.machines.overlays.as_mut();
-        let Some(event) = overlays.and_then(|overlays| overlays.relay.poll_event()) else {
+        let Some(overlays) = self.machines.overlays.as_mut() else {
+            return false;
+        };
+
+        // The disk takes no virtual time.
+        while let Some(job) = overlays.relay.poll_disk() {
+            if let Some(result) = overlays.disk.run(job) {
+                overlays.relay.on_disk(now, result);
+            }
+        }
+
+        let Some(event) = overlays.relay.poll_event() else {
             return false;
         };
         self.outbox.emit(NodeEvent::Relay(event.clone()));

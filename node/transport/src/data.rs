@@ -266,7 +266,11 @@ impl Data {
             | Event::Liveness { .. }
             | Event::LinkOutcomes { .. }
             | Event::Progress { .. }
-            | Event::Backlog { .. }
+            | Event::Sample { .. }
+            | Event::Hold { .. }
+            | Event::Release { .. }
+            | Event::Shed { .. }
+            | Event::FileRequested { .. }
             | Event::Lost { .. }
             | Event::Installed { .. }
             | Event::FlowCounts { .. }

@@ -29,15 +29,23 @@ impl Activity {
     ///
     /// A child that replies gets three times the patience, because it is waiting for a descendant
     /// that it will leave behind itself.
-    pub(super) fn on_tick(&mut self, ctx: &Ctx<'_>) -> bool {
+    pub(super) fn on_tick(&mut self, ctx: &Ctx<'_>, patience_min: Duration) -> bool {
         self.silent_ticks = self.silent_ticks.saturating_add(1);
         self.stuck_ticks = self.stuck_ticks.saturating_add(1);
-        let is_stuck = time_of(ctx, self.stuck_ticks) >= ctx.policy.stall.saturating_mul(3);
+        let is_stuck =
+            time_of(ctx, self.stuck_ticks) >= ctx.policy.stall.max(patience_min).saturating_mul(3);
         !std::mem::replace(&mut self.is_stuck, is_stuck) && is_stuck
     }
 
     pub(super) const fn is_stuck(&self) -> bool {
         self.is_stuck
+    }
+
+    /// Whether the child's silence has used up the patience by the next tick.
+    pub(super) fn is_silent(&self, ctx: &Ctx<'_>, patience_min: Duration) -> bool {
+        let patience = ctx.policy.patience.max(patience_min);
+        patience.saturating_sub(time_of(ctx, self.silent_ticks))
+            < ctx.config.complete.digest_interval
     }
 
     /// The patience that the child's silence has left.

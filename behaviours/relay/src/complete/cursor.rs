@@ -47,6 +47,12 @@ impl Cursor {
         self.acked = next.max(start) - 1;
     }
 
+    /// Ends the search: the sink gets all frames from `seq` on.
+    pub(super) fn start_at(&mut self, seq: u64) {
+        self.seek = None;
+        (self.next, self.live, self.acked) = (Some(seq), seq, seq - 1);
+    }
+
     /// The sink's acknowledgement, raised to cover frames that the ring has already evicted.
     pub(super) fn acked(&self, ring_first: u64) -> u64 {
         if self.is_left_behind {

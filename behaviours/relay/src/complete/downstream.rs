@@ -18,6 +18,9 @@ use crate::{
     segments::incarnation,
 };
 
+/// Pieces beyond its acknowledgement that a released child gets. Its ring holds two such windows.
+const PUSHED_PIECES_MAX: u64 = 127;
+
 /// Whether a downstream neighbour is attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Presence {
@@ -77,7 +80,7 @@ pub(super) struct Downstream {
     pub(super) requested_start: Option<u64>,
     pub(super) window: SendWindow,
     /// All sinks of its branch have all frames up to this sequence number.
-    ack: u64,
+    pub(super) ack: u64,
     pub(super) sync: SyncState,
     /// Hop sequence number of its last digest, to detect reordered ones.
     last_hop: Option<u32>,
@@ -89,6 +92,8 @@ pub(super) struct Downstream {
     pub(super) moved: bool,
     /// Whether it was attached when the overlay's key changed, and so knows the previous one.
     pub(super) has_former_key: bool,
+    /// Whether it fetches pieces from its partners.
+    pub(super) pulls: bool,
 }
 
 impl Downstream {
@@ -110,6 +115,7 @@ impl Downstream {
             activity: Activity::default(),
             moved: false,
             has_former_key: false,
+            pulls: false,
         }
     }
 
@@ -307,12 +313,19 @@ impl Downstream {
         }
     }
 
-    /// The next frame to write, and whether it is a retransmission.
-    pub(super) fn next(&mut self, ring: &Ring) -> Option<(u64, bool)> {
+    /// The next frame to write, and whether it is a retransmission. All frames from `pushed_end` on
+    /// are pieces, which a released child gets within its own window.
+    pub(super) fn next(&mut self, ring: &Ring, pushed_end: u64) -> Option<(u64, bool)> {
         if self.sync != SyncState::Confirmed {
             return None;
         }
-        self.window.next(ring)
+
+        let window_end = if self.pulls {
+            0
+        } else {
+            self.ack.saturating_add(PUSHED_PIECES_MAX)
+        };
+        self.window.next(ring, pushed_end.max(window_end))
     }
 
     /// Whether the neighbour has yet to report a position or a start.

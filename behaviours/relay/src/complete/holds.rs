@@ -118,6 +118,7 @@ impl Complete {
     /// Counts a tick against the child of link `index`, and leaves it behind once it has exhausted
     /// the policy's patience. Returns whether it did.
     pub(super) fn lose_patience(&mut self, ctx: &mut Ctx<'_>, index: usize) -> bool {
+        let patience_min = self.patience_min();
         let link = &mut self.links[index];
         if !link.is_behind(&self.ring) {
             link.activity.on_digest(true);
@@ -127,8 +128,8 @@ impl Complete {
             return false;
         }
         let was_stuck = link.activity.is_stuck();
-        let is_stuck = link.activity.on_tick(ctx);
-        let is_silent = link.activity.patience_left(ctx) < ctx.config.complete.digest_interval;
+        let is_stuck = link.activity.on_tick(ctx, patience_min);
+        let is_silent = link.activity.is_silent(ctx, patience_min);
         if is_silent {
             link.sync = SyncState::Cut;
         }

@@ -49,7 +49,10 @@ impl Complete {
             return FrameResult::Duplicate;
         }
         // A child that needs earlier frames than the ring holds gets them from upstream.
-        if let Some(needed) = self.links[index].first_needed(digest) {
+        self.links[index].pulls = ctx.peers.get(from).pulls;
+        if let Some(needed) = self.links[index].first_needed(digest)
+            && self.rewinds_for(ctx, &self.links[index], needed)
+        {
             self.rewind(ctx, needed.max(self.rewind_min));
         }
         self.window.opening.on_child(ctx.now);
@@ -61,10 +64,13 @@ impl Complete {
             self.stats.progress.left_behind = self.stats.progress.left_behind.max(last);
         }
         let link = &mut self.links[index];
+        let is_first = link.sync != SyncState::Confirmed;
         link.on_digest(ctx, &self.ring, digest, hop_received);
         // The child needs a top unless the ring can serve its position directly.
         let (position, floor) = (digest.position, link.window.floor);
-        if position.is_none_or(|at| self.ring.available_from(at.max(floor)) != at) {
+        if position.is_none_or(|at| self.ring.available_from(at.max(floor)) != at)
+            || (is_first && self.file.is_some())
+        {
             self.queue_top(ctx, index);
         }
         self.mark_ready(ctx, index);
@@ -128,6 +134,12 @@ impl Complete {
         }
         self.set_detached(ctx, header.flags & FLAG_DETACHED != 0);
         self.start_seeks(ctx);
+        if self.file.is_some() {
+            let latest = top.segments.runs().last().map_or(0, |&(first, _)| first);
+            self.on_upstream_frames(ctx, latest);
+            self.sync_crowd(ctx);
+            self.distribute(ctx, sinks);
+        }
         if self.ring.has_gap() {
             self.skip_what_is_gone(ctx);
             self.distribute(ctx, sinks);
@@ -241,7 +253,9 @@ impl Complete {
 
     /// Writes the top queued for `peer`.
     pub(crate) fn write_top(&mut self, ctx: &mut Ctx<'_>, peer: PeerIndex, out: &mut BytesMut) {
-        let here = Presence::Here(peer);
+        self.write_file_note(ctx, peer, out);
+
+        let (here, has_pieces) = (Presence::Here(peer), self.has_pieces());
         let Some(link) = self
             .links
             .iter_mut()
@@ -256,8 +270,14 @@ impl Complete {
         let needs_digest = (link.is_unconfirmed() && has_start)
             || link.is_behind(&self.ring)
             || link.top.stable_seen < self.stable;
+        // A released child evicts only stable frames, and would wait for the slowest member.
+        let own = if has_pieces && !link.pulls {
+            link.ack
+        } else {
+            0
+        };
         let top = Top {
-            stable: self.stable,
+            stable: self.stable.max(own),
             start: link
                 .start
                 .filter(|_| self.ring.position().is_some())
@@ -390,6 +410,7 @@ impl Complete {
         let mut busy = self.tick_gap(ctx, sinks);
         busy |= self.tick_awaited(ctx, sinks);
         busy |= self.tick_notices(ctx);
+        busy |= self.tick_file(ctx);
         let held = self.links.len();
         self.expire_holds(ctx);
         let mut changed = self.links.len() != held;
@@ -537,6 +558,7 @@ impl Complete {
     /// since any of them may have frames that the others lack.
     pub(crate) fn retire(&mut self, ctx: &mut Ctx<'_>, all: &[(NodeId, PeerIndex)]) {
         self.stop(ctx);
+        self.close_file(ctx.now, None);
         if std::mem::replace(&mut self.role, Role::Former) == Role::Source {
             self.rewind_min = self.ring.first().unwrap_or(0);
         }

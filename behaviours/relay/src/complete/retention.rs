@@ -15,13 +15,22 @@ const SLOT_BYTES: usize = size_of::<Option<RingEntry>>();
 const UNCOUNTED_SLOTS_MAX: usize = 4_096;
 
 /// Evicts from the front of `ring`. Frames up to `acked` are not needed by any active receiver,
-/// and `others` bytes are in other buffers.
+/// and `others` bytes are in other buffers. Frames from `kept_from` on belong to a file, and stay.
 ///
 /// Returns whether the policy evicted a frame. Upstream nodes then lack it too, which is not so if
 /// only memory was short.
-pub(super) fn evict(ring: &mut Ring, ctx: &Ctx<'_>, acked: u64, others: usize) -> bool {
+pub(super) fn evict(
+    ring: &mut Ring,
+    ctx: &Ctx<'_>,
+    acked: u64,
+    kept_from: u64,
+    others: usize,
+) -> bool {
     let mut is_outdated = false;
-    while let Some(first) = ring.first().filter(|_| ring.slots() > 0) {
+    while let Some(first) = ring
+        .first()
+        .filter(|&first| ring.slots() > 0 && first < kept_from)
+    {
         let own = memory(ring, ctx);
         let (is_over, is_short) = if first <= acked {
             let age = ring.get(first).map(|entry| entry.age(ctx.now));

@@ -34,9 +34,36 @@ pub(crate) struct RingEntry {
     pub(crate) authentic: bool,
     /// Whether `frame` is a slice that keeps a whole read buffer, or a source's batch, alive.
     pub(crate) is_slice: bool,
+    pub(crate) storage: Storage,
+}
+
+/// Where the payload of a frame is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Storage {
+    Memory,
+    /// In memory, and on its way to the disk.
+    Writing,
+    /// In memory and on disk.
+    Cached,
+    /// The entry has only the header of a frame with this many bytes.
+    Disk {
+        bytes: u32,
+    },
 }
 
 impl RingEntry {
+    pub(crate) const fn is_resident(&self) -> bool {
+        !matches!(self.storage, Storage::Disk { .. })
+    }
+
+    /// The size of the whole frame.
+    pub(crate) fn bytes(&self) -> usize {
+        match self.storage {
+            Storage::Disk { bytes } => bytes as usize,
+            Storage::Memory | Storage::Writing | Storage::Cached => self.frame.len(),
+        }
+    }
+
     /// Remaining time at `now`, in units of 10 us.
     pub(crate) fn left(&self, now: Time) -> u32 {
         let stay = now.0.saturating_sub(self.arrived.0) / LEFT_UNIT_US;
@@ -356,6 +383,58 @@ impl Ring {
         }
     }
 
+    /// The sequence numbers of the frames from `seq` on, in the current segment.
+    pub(crate) fn held_from(&self, seq: u64) -> impl Iterator<Item = u64> {
+        let first = self.current_first().unwrap_or(0).max(seq);
+        (first..self.end().unwrap_or(0)).filter(|&seq| self.get(seq).is_some())
+    }
+
+    /// Records where frame `seq` is, and replaces its bytes with `frame` if given.
+    pub(crate) fn set_storage(&mut self, seq: u64, storage: Storage, frame: Option<Bytes>) {
+        let Some(entry) = self.slot(seq).and_then(Option::as_mut) else {
+            return;
+        };
+        entry.storage = storage;
+
+        if let Some(frame) = frame {
+            let added = frame.len();
+            entry.is_slice = false;
+            let removed = std::mem::replace(&mut entry.frame, frame).len();
+            self.bytes = self.bytes + added - removed;
+        }
+    }
+
+    /// Records that frame `seq` is no repair, although it has filled a gap.
+    pub(crate) fn clear_repaired(&mut self, seq: u64) {
+        if let Some(entry) = self.slot(seq).and_then(Option::as_mut) {
+            entry.repaired = false;
+        }
+    }
+
+    /// Makes frame `seq` of the current segment a gap again.
+    pub(crate) fn remove(&mut self, seq: u64) {
+        let gone = self.slot(seq).and_then(Option::take);
+        self.account(gone);
+        self.reached = self.reached.max(self.position);
+        self.position = self.position.min(seq);
+    }
+
+    /// Drops the frames from `seq` on, which must lie beyond the position.
+    pub(crate) fn drop_from(&mut self, seq: u64) {
+        while let Some(current) = self.current.as_mut().filter(|current| current.end() > seq) {
+            let gone = current.slots.pop_back();
+            self.account(gone.flatten());
+        }
+    }
+
+    fn slot(&mut self, seq: u64) -> Option<&mut Option<RingEntry>> {
+        let mut segments = self.old.iter_mut().chain(&mut self.current);
+        segments.find_map(|segment| {
+            let index = segment.index(seq)?;
+            segment.slots.get_mut(index)
+        })
+    }
+
     /// Drops all frames before `seq`.
     pub(crate) fn drop_before(&mut self, seq: u64) {
         while self.first().is_some_and(|first| first < seq) && self.pop_front() {}
@@ -420,6 +499,7 @@ mod tests {
             repaired: false,
             authentic: true,
             is_slice: false,
+            storage: Storage::Memory,
         }
     }
 

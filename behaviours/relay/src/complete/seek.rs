@@ -27,6 +27,7 @@ pub(super) struct Seek {
     last: u32,
     /// Frames from here on are new to the sink, whatever their age seems to be.
     edge: Option<u64>,
+    edge_max: u64,
     /// Number of frames in the next fetch.
     step: u64,
 }
@@ -54,6 +55,7 @@ impl Seek {
             since,
             last,
             edge: None,
+            edge_max: u64::MAX,
             step,
         }
     }
@@ -66,6 +68,11 @@ impl Seek {
         is_new
     }
 
+    /// Makes all frames from `seq` on new to the sink.
+    pub(super) fn limit_edge(&mut self, seq: u64) {
+        self.edge_max = self.edge_max.min(seq);
+    }
+
     /// The start of the next fetch, which ends at `first`.
     pub(super) fn step_back(&mut self, ctx: &Ctx<'_>, first: u64) -> u64 {
         let step = self.step.min(ctx.policy.keep_frames as u64 / 2);
@@ -76,7 +83,7 @@ impl Seek {
     /// Searches `ring`; `None` while frames that it needs are on their way, unless the ring
     /// `is_full`. A frame that may have been sent since the sink attached counts as owed.
     pub(super) fn find(&self, ctx: &Ctx<'_>, ring: &Ring, is_full: bool) -> Option<Found> {
-        let (position, edge) = (ring.position()?, self.edge?);
+        let (position, edge) = (ring.position()?, self.edge?.min(self.edge_max));
         let is_owed = |entry: &RingEntry| {
             let age = entry.age_min(ctx.now, config::HOPS_MAX);
             self.since.includes(ctx.now, age)

@@ -112,12 +112,12 @@ impl SendWindow {
         }
     }
 
-    /// The next frame to write, and whether it is a retransmission.
-    pub(super) fn next(&mut self, ring: &Ring) -> Option<(u64, bool)> {
+    /// The next frame to write before `end`, and whether it is a retransmission.
+    pub(super) fn next(&mut self, ring: &Ring, end: u64) -> Option<(u64, bool)> {
+        let end = end.min(self.credit_end);
         while let Some(&seq) = self.resend.front() {
-            if seq >= self.credit_end {
+            if seq >= end {
                 // Frames within the credit may be queued behind this one.
-                let end = self.credit_end;
                 let fits = self.resend.iter().position(|seq| *seq < end)?;
                 self.resend.swap(0, fits);
                 continue;
@@ -131,7 +131,7 @@ impl SendWindow {
             self.resend.pop_front();
         }
         let cursor = self.cursor();
-        let fits = cursor < self.credit_end && ring.get(cursor).is_some();
+        let fits = cursor < end && ring.get(cursor).is_some();
         fits.then_some((cursor, false))
     }
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::{
-    Complete, Role,
+    Complete, READ_AHEAD, Role,
     activity::time_of,
     cursor::Cursor,
     retention::space,
@@ -97,6 +97,7 @@ impl Complete {
     /// Starts the searches of new sinks, once it is known where the flow stands. Without a
     /// position, the next digest requests their first fetch.
     pub(super) fn start_seeks(&mut self, ctx: &mut Ctx<'_>) {
+        self.start_file_sinks(ctx);
         let Some(from) = self.ring.head().or(self.promised) else {
             return;
         };
@@ -107,6 +108,7 @@ impl Complete {
                 && seek.set_edge(edge)
                 && !is_open
             {
+                let edge = cursor.next.map_or(edge, |first| first.min(edge));
                 cursor.next = Some(seek.step_back(ctx, edge));
                 is_requesting = true;
             }
@@ -234,6 +236,11 @@ impl Complete {
         let Some(entry) = self.ring.get(seq) else {
             return false;
         };
+        if !entry.is_resident() {
+            (seq..seq + READ_AHEAD).for_each(|seq| self.load(ctx, seq));
+            return false;
+        }
+
         let cursor = &mut self.cursors[index];
         if !entry.authentic && !ctx.is_authentic(&entry.frame) {
             self.stats.forged += 1;
@@ -405,7 +412,7 @@ impl Complete {
         let statement = self.ends.statement.filter(|_| end <= next);
         let is_cut_off = statement.is_some_and(|it| it.is_missed(ctx.now, next, cursor.since));
         let is_behind = self.stable >= resume && incarnation(self.stable) == incarnation(resume);
-        if self.ring.get(next).is_some() || cursor.is_awaiting {
+        if self.ring.get(next).is_some() || cursor.is_awaiting || self.expects_piece(next) {
             Outlook::Unknown
         } else if is_cut_off || self.misses(ctx, cursor, next, resume) {
             Outlook::Lost

@@ -3,22 +3,23 @@
 use bytes::Bytes;
 
 use super::{
-    Complete, Role, SourceWindow, opening::Opening, retention::shared_space, ring::RingEntry,
+    Complete, Role, SourceWindow,
+    opening::Opening,
+    retention::shared_space,
+    ring::{RingEntry, Storage},
 };
 use crate::{
+    bulk::piece,
     command::Event,
     config,
     context::Ctx,
     flow::FlowId,
-    header::{BODY_BYTES, DelayBound, FLAG_COMPLETE, FRAME_MAX, LEFT_MAX, Sealer},
+    header::{BODY_BYTES, DelayBound, FLAG_COMPLETE, FLAG_LAST, FRAME_MAX, LEFT_MAX, Sealer},
     policy::Behind,
     predecessor::Statement,
     sink::LocalSink,
     source::{Batch, SendError, SentBatch, data_header, ms_since},
 };
-
-/// Unsent bytes that count as a backlog. Less is sent before a tree can change.
-const BACKLOG_BYTES_MIN: u64 = 512 << 10;
 
 impl Complete {
     /// Attaches the local source. It starts at `seq_first`, or continues after the ring's frames.
@@ -49,6 +50,7 @@ impl Complete {
     pub(crate) fn stop(&mut self, ctx: &mut Ctx<'_>) {
         if self.role == Role::Source {
             self.ends.stopped_at = self.ring.position();
+            self.close_file(ctx.now, self.ring.position());
             self.queue_tops(ctx);
         }
     }
@@ -74,12 +76,18 @@ impl Complete {
             self.window.started = ctx.now;
         }
         let ms = ms_since(self.window.started, ctx.now);
-        let mut sealer = Sealer::new(&ctx.key, &batch.frames[..fit]);
+        let is_pieces = self.sends_pieces();
+        let sealed = if is_pieces { 0 } else { fit };
+        let mut sealer = Sealer::new(&ctx.key, &batch.frames[..sealed]);
         for (seq, (index, payload)) in (first..).zip(batch.frames[..fit].iter().enumerate()) {
             let flags = FLAG_COMPLETE | batch.flags(index);
             let header = data_header(&self.name, seq, LEFT_MAX, flags, ms);
-            let payload = ctx.content(&header, payload);
-            let frame = sealer.seal(&header, &payload);
+            let (bytes, payload) = (payload.len(), ctx.content(&header, payload));
+            let frame = if is_pieces {
+                piece::build(&ctx.config.keys, &header, &payload)
+            } else {
+                sealer.seal(&header, &payload)
+            };
             self.window.bytes += frame.len();
             self.window.opening.on_sent(frame.len());
             self.stats.bytes += payload.len() as u64;
@@ -91,9 +99,17 @@ impl Complete {
                 delay_bound: DelayBound::default(),
                 repaired: false,
                 authentic: true,
-                is_slice: fit > 1,
+                is_slice: sealed > 1,
+                storage: Storage::Memory,
             };
             self.ring.insert(seq, entry, usize::MAX);
+
+            self.on_file_frame(ctx, seq, bytes, flags & FLAG_LAST != 0);
+            if is_pieces {
+                self.deal(ctx, seq, payload.len());
+            } else {
+                self.on_pushed(ctx, seq);
+            }
         }
         self.stats.offered += fit as u64;
         self.stats.frames += fit as u64;
@@ -107,27 +123,11 @@ impl Complete {
         Ok(SentBatch { seq: first, n: fit })
     }
 
-    /// Whether frames of the local source wait for a child's link, or for a slow link further down.
-    pub(crate) fn has_backlog(&self, ctx: &Ctx<'_>) -> bool {
-        let queued = self.links.iter().filter(|link| link.window.is_queued);
-        let sent = queued
-            .map(|link| link.window.cursor())
-            .min()
-            .unwrap_or(u64::MAX);
-        let unsent = self.ring.end().unwrap_or(0).saturating_sub(sent);
-        let frame_bytes = self
-            .ring
-            .bytes()
-            .checked_div(self.ring.frames())
-            .unwrap_or(0);
-        let is_full =
-            self.window.blocked && self.window.bytes >= ctx.config.complete.window_bytes / 2;
-        self.role == Role::Source
-            && (is_full || unsent.saturating_mul(frame_bytes as u64) >= BACKLOG_BYTES_MIN)
-    }
-
     /// Number of `frames` that fit in the window; at least one if nothing is outstanding.
     fn fitting(&self, ctx: &Ctx<'_>, frames: &[Bytes]) -> usize {
+        if self.sends_ahead() {
+            return self.file_allowance(ctx).min(frames.len());
+        }
         if ctx.policy.behind == Behind::Skip {
             return frames.len();
         }
@@ -167,10 +167,11 @@ impl Complete {
                     break;
                 };
                 was_held = true;
-                self.window.bytes = self.window.bytes.saturating_sub(entry.frame.len());
+                self.window.bytes = self.window.bytes.saturating_sub(entry.bytes());
                 seq = self.ring.available_from(seq + 1);
             }
             self.stable = acked;
+            self.on_file_stable(ctx);
             if self.omits_receiver() {
                 self.record_left_behind();
             }
@@ -199,6 +200,10 @@ impl Complete {
             }
         }
         self.evict_stable(ctx);
+        if self.sends_ahead() {
+            return self.review_file_window(ctx);
+        }
+
         let outstanding = self.ring.outstanding(self.stable);
         let frames_max = ctx.config.complete.frames_max(self.window.bytes * 4 / 3);
         let open = outstanding <= frames_max * 3 / 4

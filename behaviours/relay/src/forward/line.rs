@@ -27,9 +27,10 @@ impl Forward {
     /// Like [`Forward::link_up`], for a peer beyond this node's line. Frames for such peers measure
     /// the line, and have a window.
     pub fn link_up_remote(&mut self, now: Time, peer: NodeId) {
-        self.link_up(now, peer);
-        if let Some(at) = self.peers.find(peer) {
+        if let Some(at) = self.peers.intern(peer, &self.config) {
+            self.set_channel(now, at, true);
             self.peers.measure(at);
+            self.reconnect_crowds(now, peer);
         }
     }
 
@@ -121,6 +122,7 @@ impl Forward {
             };
             self.peers.get_mut(at).receiver.check_clock(report.there_us);
             self.line.on_report(now, &mut self.peers, at, report);
+            self.peers.get_mut(at).adopt_round_trip();
             self.arm_line(now);
         } else if header.seq != LineLink::PADDING {
             return None;

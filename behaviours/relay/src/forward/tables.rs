@@ -74,13 +74,14 @@ impl Forward {
     pub(super) fn set_policy(&mut self, now: Time, id: OverlayId, policy: Policy) {
         self.with(now, id, |overlay, ctx| {
             overlay.set_policy(ctx, policy);
+            overlay.tend_crowd(ctx);
             ctx.arm_tick();
         });
     }
 
     pub(super) fn set_delay(&mut self, peer: NodeId, one_way: Duration) {
         if let Some(at) = self.peers.find(peer) {
-            self.peers.get_mut(at).delay = one_way;
+            self.peers.get_mut(at).set_delay(one_way);
         }
     }
 
@@ -94,6 +95,7 @@ impl Forward {
         let parent = parent.filter(|&parent| parent != self.me);
         self.with(now, id, |overlay, ctx| {
             overlay.set_edges(ctx, parent, children);
+            overlay.tend_crowd(ctx);
         });
     }
 
@@ -176,6 +178,7 @@ impl Forward {
                     .insert(wire_tag(id, source, flow, is_signed), overlay.at(flow));
             }
         }
+        self.with_slot(now, slot, OpenOverlay::tend_crowd);
         true
     }
 
@@ -214,6 +217,7 @@ impl Forward {
                 self.tags.insert(wire_tag(id, sender, flow, is_signed), at);
             }
         }
+        self.with_slot(now, slot, OpenOverlay::tend_crowd);
     }
 
     fn refuse(&mut self, overlay: OverlayId, reason: &'static str) {

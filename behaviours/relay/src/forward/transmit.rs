@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, OverlayId, Time};
+use opus_crowd::Message;
 
 use super::Forward;
 use crate::{
@@ -81,7 +82,9 @@ impl Forward {
         let mut last_tag = None;
         let tags = peer.timed.iter().map(|item| tag_and_seq(&item.frame).0);
         let tags = tags.filter(|tag| last_tag.replace(*tag) != Some(*tag));
-        let timed = tags.filter_map(|tag| self.tags.get(&tag));
+        let timed = tags
+            .chain(self.upload_tags(at))
+            .filter_map(|tag| self.tags.get(&tag));
         let flows = timed.chain(&peer.ready);
         let purpose = flows.filter_map(|at| Some(self.purpose(*at)?.1)).max();
         purpose.or(self.line.pads(at).then_some(Purpose::Others))
@@ -152,7 +155,7 @@ impl Forward {
         self.write_parallel(now, at, batches, budget);
         self.peers.get_mut(at).sender.set_parallel(false);
         let state = self.peers.get(at);
-        (!state.timed.is_empty() && state.room() > 0)
+        (state.has_timed() && state.room() > 0)
             || state.control.iter().any(PendingControl::is_reply)
     }
 
@@ -196,6 +199,16 @@ impl Forward {
             }
         }
 
+        while written < budget
+            && let Some(expires) = self.write_piece(now, at, true, &mut out)
+        {
+            written += out.len();
+            batches.push(ParallelBatch {
+                bytes: out.split().freeze(),
+                lifetime: expires.since(now) + GRACE,
+            });
+        }
+
         // On the first substream, a query would overtake these frames.
         if written > 0 {
             self.finish_batch(now, at, written, &mut out);
@@ -228,6 +241,10 @@ impl Forward {
             PendingControl::Digest(at) => (at, FrameKind::Digest),
             PendingControl::Top(at) => (at, FrameKind::Top),
             PendingControl::Report => return self.write_report(now, peer, out),
+            PendingControl::Crowd(slot) => return self.write_crowd_message(now, slot, peer, out),
+            PendingControl::Farewell(overlay) => {
+                return self.write_message(now, peer, overlay, &Message::FAREWELL, out);
+            }
             PendingControl::Fetch(at) => {
                 self.with_slot(now, at.overlay, |overlay, ctx| {
                     overlay
@@ -348,6 +365,8 @@ impl Forward {
                 | PendingControl::Fetch(_)
                 | PendingControl::Keepalive(_)
                 | PendingControl::Holdings(_)
+                | PendingControl::Crowd(_)
+                | PendingControl::Farewell(_)
                 | PendingControl::Report => return,
             };
             let control = ControlHeader {

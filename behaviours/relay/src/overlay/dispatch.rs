@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     command::FrameResult,
-    complete::ring::RingEntry,
+    complete::ring::{RingEntry, Storage},
     config::Config,
     context::Ctx,
     digest::{Digest, Top},
@@ -79,6 +79,7 @@ impl OpenOverlay {
                     repaired: false,
                     authentic: false,
                     is_slice: true,
+                    storage: Storage::Memory,
                 };
                 flow.on_data(ctx, from, header, entry, &mut self.sinks)
             }
@@ -249,6 +250,6 @@ impl OpenOverlay {
     }
 }
 
-fn existing_flow(streams: &mut [Option<SourceFlows>], at: FlowRef) -> Option<&mut Flow> {
+pub(super) fn existing_flow(streams: &mut [Option<SourceFlows>], at: FlowRef) -> Option<&mut Flow> {
     streams.get_mut(at.stream as usize)?.as_mut()?.flows[at.flow as usize].as_mut()
 }

@@ -5,7 +5,7 @@ use opus_core::{NodeId, OverlayId, Time};
 
 use crate::{
     command::Event, complete::Complete, config::Config, context::Ctx, flow::FlowId,
-    header::flow_tag, sink::LocalSink, source::LocalSource, timed::Timed,
+    header::flow_tag, sink::LocalSink, source::LocalSource, stats::FlowStats, timed::Timed,
 };
 
 /// Number of slots for the current and the former source.
@@ -47,6 +47,13 @@ impl Flow {
                 flow.serve_kept(ctx, sinks);
             }
             Self::Complete(flow) => flow.distribute(ctx, sinks),
+        }
+    }
+
+    pub(super) fn stats_mut(&mut self) -> &mut FlowStats {
+        match self {
+            Self::Timed(flow) => &mut flow.stats,
+            Self::Complete(flow) => &mut flow.stats,
         }
     }
 
@@ -107,10 +114,20 @@ impl SourceFlows {
         self.is_own = true;
     }
 
-    /// Reports the flows that have advanced, and a backlog of the local source.
+    /// The key with which the source's node signs; `None` if its id is none.
+    pub(super) fn public_key(&mut self, ctx: &Ctx<'_>) -> Option<&VerifyingKey> {
+        if self.key.is_none() {
+            self.key = ctx.config.keys.public_key(self.node).map(Box::new);
+        }
+        self.key.as_deref()
+    }
+
+    /// Reports the flows that have advanced. Pieces tell nothing about the parent.
     pub(super) fn report_progress(&mut self, ctx: &mut Ctx<'_>, overlay: OverlayId) {
         for (flow, reported) in self.flows.iter().zip(&mut self.reported) {
             let (flow, top, in_time, bytes) = match flow {
+                Some(Flow::Timed(flow)) if flow.has_pieces() => continue,
+                Some(Flow::Complete(flow)) if flow.has_pieces() => continue,
                 Some(Flow::Timed(flow)) => {
                     let in_time = flow.stats.frames.saturating_sub(flow.stats.late);
                     (
@@ -121,9 +138,6 @@ impl SourceFlows {
                     )
                 }
                 Some(Flow::Complete(flow)) => {
-                    if flow.has_backlog(ctx) {
-                        ctx.out.emit(Event::Backlog { overlay });
-                    }
                     let stats = flow.snapshot();
                     (
                         flow.tag(),

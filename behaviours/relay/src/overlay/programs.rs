@@ -63,6 +63,10 @@ impl OpenOverlay {
                 .check_signing(ctx, self.slot, frames.len())?;
         }
         let targets = self.targets(at.stream as usize).to_vec();
+        let copies = self.dealt_copies(ctx, at.stream as usize);
+        if copies > 0 {
+            self.join_stream(ctx, at);
+        }
         let stream = self.streams[at.stream as usize].as_mut();
         let stream = stream.ok_or(SendError::NoSource)?;
         let local = stream.local.as_mut().ok_or(SendError::NoSource)?;
@@ -76,9 +80,11 @@ impl OpenOverlay {
         };
         let sent = match &mut stream.flows[id.flow as usize] {
             Some(Flow::Complete(flow)) => flow.send(ctx, &batch, &mut self.sinks),
-            Some(Flow::Timed(flow)) => flow
-                .send(ctx, &batch, &targets, &mut self.sinks)
-                .ok_or(SendError::NoSource),
+            Some(Flow::Timed(flow)) => {
+                flow.set_dealt_copies(ctx, copies);
+                let sent = flow.send(ctx, &batch, &targets, &mut self.sinks);
+                sent.ok_or(SendError::NoSource)
+            }
             None => Err(SendError::NoSource),
         }?;
         *continues = options.more && sent.n == frames.len();
@@ -222,7 +228,7 @@ impl OpenOverlay {
     }
 
     /// Index of flow `id`, if its source is attached here.
-    fn own_at(&self, id: FlowId) -> Option<FlowRef> {
+    pub(super) fn own_at(&self, id: FlowId) -> Option<FlowRef> {
         let slot = self
             .slot_of(id.source)
             .filter(|_| id.flow < Config::FLOWS)?;

@@ -157,7 +157,11 @@ mod tests {
     ) {
         act(&mut Ctx {
             now,
+            me: opus_core::NodeId::from_index(0),
             config,
+            tags: &crate::context::FlowTags::default(),
+            partners: &mut None,
+            piece_rate: 0,
             peers: &mut Peers::default(),
             out: &mut Outputs::default(),
             timers: &mut Timers::new(0),

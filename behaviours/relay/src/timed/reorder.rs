@@ -27,6 +27,8 @@ pub(super) struct OrderedFrame {
     /// `None` for a frame that arrived late, which is neither delivered nor awaited.
     pub(super) frame: Option<Bytes>,
     pub(super) deadline: Time,
+    /// Whether it comes from a piece, which has already waited for the earlier ones.
+    pub(super) has_waited: bool,
 }
 
 /// Result of [`ReorderBuffer::insert`].
@@ -89,7 +91,7 @@ impl ReorderBuffer {
         if ctx.policy.has_failover {
             until = until.min(*arrived + FAILOVER_WAIT_MAX);
         }
-        if gap > 0 && !restart && !full && ctx.now < until {
+        if gap > 0 && !restart && !full && !first.has_waited && ctx.now < until {
             ctx.timers.set_earliest(Timer::Reorder(at), until);
             return None;
         }

@@ -7,9 +7,10 @@ use opus_core::{NodeId, OverlayId, Time};
 use opus_overlay::Rate;
 use opus_probe::{Frames, outage::Acks};
 
-use super::{Site, watch};
+use super::{Site, senders, watch};
 use crate::{
     command::{CellEvent, Ending},
+    ctx::Interest,
     help,
     membership::{Edges, Membership},
     policy::Lending,
@@ -146,7 +147,9 @@ impl Site {
                 };
                 self.on_edges(now, overlay, edges);
             }
-            opus_overlay::Event::Sample { .. } => {}
+            opus_overlay::Event::Sample { overlay, members } => {
+                self.if_member(overlay, |member, ctx| member.offer_partners(ctx, members));
+            }
             opus_overlay::Event::Unattached { overlay } => {
                 self.log_overlay(overlay, "info", "is searching for a parent");
             }
@@ -307,7 +310,25 @@ impl Site {
                 self.ctx
                     .overlay(opus_overlay::Command::Forged { overlay, peer });
             }
-            opus_relay::Event::Backlog { .. } => {}
+            &opus_relay::Event::Sample { overlay } => {
+                self.ctx.overlay(opus_overlay::Command::Sample { overlay });
+            }
+            opus_relay::Event::Hold { overlay, contact } => {
+                if self
+                    .memberships
+                    .get(*overlay)
+                    .is_some_and(|member| member.key().is_some())
+                {
+                    self.ctx.want(contact, *overlay, Interest::Partner);
+                }
+            }
+            &opus_relay::Event::Release { overlay, peer } => {
+                self.ctx.unwant(peer, overlay, Interest::Partner);
+            }
+            &opus_relay::Event::Shed { overlay, is_shed } => self.on_shed(now, overlay, is_shed),
+            &opus_relay::Event::FileRequested { overlay } => {
+                senders::prolong_draining(self, now, overlay);
+            }
             opus_relay::Event::Lost { overlay, seq } => {
                 let what = format!("lost frames before sequence {seq}");
                 self.log_overlay(*overlay, "warn", &what);
@@ -353,6 +374,16 @@ impl Site {
         }
     }
 
+    fn on_shed(&mut self, now: Time, overlay: OverlayId, is_shed: bool) {
+        self.if_member(overlay, |member, _| {
+            member.delivery.target.set_starved(now, is_shed)
+        });
+        if is_shed {
+            let what = "loses frames: the members' uplinks cannot feed everyone";
+            self.log_overlay(overlay, "warn", what);
+        }
+    }
+
     pub(super) fn on_help(&mut self, now: Time, event: help::Event) {
         match event {
             help::Event::Asked {
@@ -382,6 +413,7 @@ impl Site {
         for membership in self.memberships.iter_mut() {
             self.upload.review_rate(ctx, now, membership);
             membership.report_uplink(ctx);
+            membership.configure_crowd(ctx);
             let target = ctx
                 .directory
                 .spec(membership.overlay)

@@ -149,6 +149,18 @@ pub(super) fn detach(site: &mut Site, now: Time, overlay: OverlayId, att: u32) {
     }
 }
 
+/// Keeps a draining root for another `keep_s`, because a receiver still fetches its file.
+pub(super) fn prolong_draining(site: &mut Site, now: Time, overlay: OverlayId) {
+    let until = now + site.spec(overlay).map_or(Duration::ZERO, census::keep_time);
+    let timers = &mut site.ctx.timers;
+    if timers
+        .get(Timer::Drain(overlay))
+        .is_some_and(|due| due < until)
+    {
+        timers.set(Timer::Drain(overlay), until);
+    }
+}
+
 /// Keeps this node in the overlay after its last sender, until the frames are no longer needed.
 fn start_draining(site: &mut Site, now: Time, overlay: OverlayId, has_sent: bool) {
     let spec = site.spec(overlay);

@@ -5,7 +5,7 @@ use opus_core::{NodeId, Time};
 use opus_model::Class;
 use opus_relay::{Command, Policy};
 
-use super::{Edges, Membership, census};
+use super::{Edges, Membership, census, crowd};
 use crate::{command::Event, ctx::Ctx, plans::needs_redundancy, timer::Timer, wire::FormerSource};
 
 /// The properties of a spec that the relay cannot change while the overlay is open.
@@ -36,6 +36,7 @@ impl Membership {
                 key,
             });
             self.registration.policy = None;
+            self.registration.crowd = crowd::SentTerms::default();
             self.configure_delivery(ctx);
         }
         if ctx.directory.has_many_senders(overlay) {
@@ -147,6 +148,7 @@ impl Membership {
         {
             ctx.relay(Command::Policy { overlay, policy });
         }
+        self.configure_crowd(ctx);
     }
 
     /// Applies new edges from the overlay machine, and returns the previous ones.
@@ -256,6 +258,9 @@ fn policy(spec: &Spec) -> Policy {
     );
     if delivery.signed {
         policy = policy.with_signatures();
+    }
+    if let Some(copies) = crowd::piece_copies(spec) {
+        policy = policy.with_pieces(copies);
     }
     match spec.sender_copies() {
         Some(_) => policy.with_failover(),

@@ -440,6 +440,7 @@ impl Membership {
         self.report_leaving(ctx);
         self.root.end_plan(ctx, overlay);
         self.helper_search.stop(ctx, overlay);
+        self.release_partners(ctx);
         self.share.reports.release_root(ctx, overlay);
         self.share = UplinkShare::default();
         self.delivery.reset(ctx, overlay);

@@ -1,11 +1,11 @@
 //! The rate of an overlay's frames, from the counters of the forwarding core.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
 };
 
-use opus_core::OverlayId;
+use opus_core::{NodeId, OverlayId};
 use opus_relay::{Forward, LineEstimate};
 
 /// Bytes that a frame adds to its payload: its header and tag, and the headers of a packet.
@@ -28,6 +28,10 @@ pub struct Traffic {
     bytes: BTreeMap<OverlayId, u64>,
     /// See [`Forward::line`].
     pub(super) line: Option<LineEstimate>,
+    /// See [`Forward::fetching_children`].
+    pub(super) fetching: BTreeMap<OverlayId, BTreeSet<NodeId>>,
+    /// Bytes on the wire of all pieces that were served.
+    pub(super) served: u64,
 }
 
 impl Traffic {
@@ -41,6 +45,8 @@ impl Traffic {
         Self {
             bytes,
             line: forward.line(),
+            fetching: forward.fetching_children(),
+            served: forward.piece_bytes() + forward.piece_bytes() / PAYLOAD_PER_HEADER_BYTE,
         }
     }
 }

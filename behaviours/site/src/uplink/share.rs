@@ -1,5 +1,8 @@
 //! One overlay's share of the uplink.
 
+use std::collections::BTreeSet;
+
+use opus_core::NodeId;
 use opus_overlay::{Capacity, Exploration, Rate};
 
 use super::{rate::Presumption, reports::UplinkReports};
@@ -16,6 +19,8 @@ pub(crate) struct UplinkShare {
     pub(super) capacity: Option<Capacity>,
     /// Maximum number of children while the uplink is overloaded.
     pub(super) ceiling: Option<u8>,
+    /// While pieces flow: the children that fetch them, and need no slot in the uplink.
+    pub(super) fetching: Option<BTreeSet<NodeId>>,
     /// Used only at the root.
     pub(super) presumption: Presumption,
 }

@@ -58,6 +58,8 @@ pub(crate) struct Upload {
     /// Bytes per second that the trees leave for plans; `None`: no limit, or no tree.
     spare: Option<u64>,
     line: LineWatch,
+    /// The total of [`Traffic::served`] at the last sample.
+    served: u64,
     /// Whether a stream that flows would gain from a higher estimate of the line.
     wants_more: bool,
 }
@@ -85,6 +87,9 @@ impl Upload {
             && let Some(trial) = self.line.poll_trial(now, self.wants_more)
         {
             ctx.relay(opus_relay::Command::Line(trial));
+        }
+        for membership in memberships.iter_mut() {
+            membership.share.fetching = traffic.fetching.get(&membership.overlay).cloned();
         }
         self.sample(ctx, now, memberships, traffic);
         self.review_price(ctx, memberships);
@@ -275,7 +280,10 @@ impl Upload {
             };
         }
         let children = child_count(membership);
-        let exempt = children - divide::narrow(metered_children(ctx, membership));
+        let metered = divide::narrow(metered_children(ctx, membership));
+        // The next child probably fetches pieces too, which shows only once it is attached.
+        let has_trial_slot = membership.share.fetching.is_some() && metered <= allotted.cap;
+        let exempt = (children - metered).saturating_add(has_trial_slot.into());
         let mut cap = allotted.cap.saturating_add(exempt);
         if !has_firm_rate(ctx, membership) {
             // Timed frames that already flow limit the extra children immediately.
@@ -363,7 +371,17 @@ impl Upload {
         }
         self.sampled = Some(now);
         gauge::sample(&mut self.gauges, traffic, elapsed);
-        let used = ctx.policy.up_used;
+        // Pieces take only the upload that is left, like complete flows.
+        let served = traffic
+            .served
+            .saturating_sub(std::mem::replace(&mut self.served, traffic.served));
+        let elapsed_ms = elapsed.map_or(u64::MAX, |elapsed| {
+            elapsed.as_millis().try_into().unwrap_or(u64::MAX)
+        });
+        let used = ctx
+            .policy
+            .up_used
+            .saturating_sub(served.saturating_mul(1_000) / elapsed_ms);
         let mut sample = UploadSample {
             inelastic: used,
             background: used,
@@ -474,8 +492,11 @@ fn child_count(membership: &Membership) -> u8 {
 /// Returns the number of children whose traffic counts against the upload limit.
 fn metered_children(ctx: &Ctx, membership: &Membership) -> u64 {
     let children = membership.edges().children.iter();
+    let fetching = membership.share.fetching.as_ref();
     children
-        .filter(|child| !ctx.policy.exempt.contains(child))
+        .filter(|child| {
+            !ctx.policy.exempt.contains(child) && !fetching.is_some_and(|all| all.contains(child))
+        })
         .count() as u64
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{Input, Machine, NodeId, OverlayId, Time};
-use opus_relay::{FrameResult, SendError, SentBatch, Uploaded};
+use opus_relay::{FlowId, FrameResult, SendError, SentBatch, Uploaded};
 
 use super::Node;
 use crate::envelope::Envelope;
@@ -72,6 +72,30 @@ impl<E: Envelope> Node<E> {
         let sent = overlays.relay.send(now, overlay, flow, frames, last, false);
         self.pump(now);
         sent
+    }
+
+    /// See [`opus_relay::Forward::begin_file`]. The file goes to flow 0 of the local source.
+    pub fn begin_file(&mut self, now: Time, overlay: OverlayId, bytes: Option<u64>) {
+        if let Some(overlays) = &mut self.machines.overlays {
+            let source = overlays.relay.me();
+            overlays.relay.begin_file(
+                now,
+                FlowId {
+                    overlay,
+                    source,
+                    flow: 0,
+                },
+                bytes,
+            );
+        }
+        self.pump(now);
+    }
+
+    /// See [`opus_relay::Forward::set_disk_room`]. The disk is in memory.
+    pub fn set_disk_room(&mut self, bytes: u64) {
+        if let Some(overlays) = &mut self.machines.overlays {
+            overlays.relay.set_disk_room(bytes);
+        }
     }
 
     /// See [`opus_relay::Forward::set_predecessor`].

@@ -7,7 +7,7 @@ use opus_dicast::Dicast;
 use opus_market::cell::Trader;
 use opus_overlay::Overlay;
 use opus_probe::Probe;
-use opus_relay::Forward;
+use opus_relay::{Forward, MemoryDisk};
 use opus_site::{Site, access::Exchange, help::Help};
 
 use super::outbox::MachineSet;
@@ -45,6 +45,7 @@ pub(super) struct OverlayMachines {
     pub(super) help: Help,
     pub(super) access: Exchange,
     pub(super) relay: Forward,
+    pub(super) disk: MemoryDisk,
     /// Peers connected only through a circuit relay. Bounded by the driver's connections.
     pub(super) circuits: BTreeSet<NodeId>,
 }
@@ -100,6 +101,7 @@ impl OverlayMachines {
             help: Help::new(id, seed.derive("help", boots).rng()),
             access: Exchange::default(),
             relay: Forward::new(relay, id),
+            disk: MemoryDisk::default(),
             circuits: BTreeSet::new(),
         }
     }

@@ -6,8 +6,9 @@ pub const PROTOCOL: &str = "/opus/frames/1";
 /// The protocol name of stripes: the parallel substreams on which released nodes send timed frames.
 pub const STRIPE_PROTOCOL: &str = "/opus/frames/1/stripe";
 
-/// Maximum frame size without the prefix: 64 bytes of header, 64 KiB of payload and a signature.
-pub const FRAME_BYTES_MAX: usize = 64 + (64 << 10) + 64;
+/// Maximum frame size without the prefix: 64 bytes of header, 64 KiB of payload, a signature, and
+/// the fields and signatures that a piece adds.
+pub const FRAME_BYTES_MAX: usize = 64 + (64 << 10) + 64 + 192;
 
 /// Size of the length prefix, bytes.
 pub const PREFIX_BYTES: usize = 4;

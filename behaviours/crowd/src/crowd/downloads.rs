@@ -1,0 +1,254 @@
+//! This node's requests: to whom they go, and what follows from answers, refusals and silence.
+
+use std::time::Duration;
+
+use opus_core::{NodeId, Time};
+
+use super::{Crowd, set_earliest};
+use crate::{
+    command::{PieceId, StoredPiece},
+    partner::{Partner, Request, push_number},
+    picker::Choice,
+    search::Avoidance,
+    set::PieceSet,
+};
+
+/// A node without another supplier loses nothing by a long queue, and may need one on a lossy path.
+const ALONE_PATIENCE: u32 = 3;
+
+impl Crowd {
+    /// Records a verified piece, and offers it to the partners. `from` is `None` unless a member
+    /// has sent it.
+    pub fn on_piece(&mut self, now: Time, from: Option<NodeId>, piece: StoredPiece) {
+        if let Some(from) = from {
+            self.on_answer(now, from, piece.id, piece.bytes);
+        }
+
+        let Some(flow) = self.flows.get_mut(&piece.id.flow) else {
+            return;
+        };
+        flow.store(self.bulk, piece);
+        flow.news.push(piece.id.number);
+        self.shedding.on_piece();
+
+        self.withdraw_requests(piece.id.flow, |number| number == piece.id.number);
+        self.on_news(now, piece.id.flow);
+        self.request(now);
+    }
+
+    /// Records that `from` has sent a piece of `bytes` that this node does not need.
+    pub fn on_duplicate(&mut self, now: Time, from: NodeId, piece: PieceId, bytes: usize) {
+        self.on_answer(now, from, piece, bytes);
+        self.request(now);
+    }
+
+    /// Records that `from` has sent a piece that was late or could not be stored.
+    pub fn on_useless(&mut self, now: Time, from: NodeId, piece: PieceId) {
+        let Some(partner) = self.partners.get_mut(&from) else {
+            return;
+        };
+
+        if let Some(request) = partner.supply.withdraw(piece) {
+            partner.supply.on_failure(now);
+            self.reopen(&request);
+            self.review_requests(now);
+        }
+    }
+
+    /// Records that the node has `piece` in a form that it cannot serve. It then offers only
+    /// later pieces.
+    pub fn on_unservable(&mut self, piece: PieceId) {
+        if let Some(flow) = self.flows.get_mut(&piece.flow) {
+            flow.held.insert(piece.number);
+            flow.urgent.remove(&piece.number);
+            flow.served_from = flow.served_from.max(piece.number + 1);
+            self.withdraw_requests(piece.flow, |number| number == piece.number);
+        }
+    }
+
+    pub(super) fn on_refusal(&mut self, now: Time, from: NodeId, piece: PieceId) {
+        let partner = self.partners.get_mut(&from);
+        let refused = partner.and_then(|partner| partner.supply.on_refusal(now, self.bulk, piece));
+        if let Some(request) = refused {
+            self.reopen(&request);
+            self.shedding.on_refusal();
+        }
+    }
+
+    /// Fills the partners' windows, always that of the fastest one next.
+    pub(super) fn request(&mut self, now: Time) {
+        let tags = self.flows.iter().filter(|(_, flow)| flow.source != self.me);
+        for flow in tags.map(|(&tag, _)| tag).collect::<Vec<_>>() {
+            let mut open = self.suppliers(now, flow);
+            while let Some((index, &(_, peer))) = open.iter().enumerate().min_by_key(|(_, at)| at.0)
+            {
+                match self.request_from(now, peer, flow) {
+                    Some(cost) => open[index].0 = cost,
+                    None => drop(open.swap_remove(index)),
+                }
+            }
+        }
+        self.arm_requests(now);
+    }
+
+    /// Gives overdue requests to other partners, and drops the partners that keep failing.
+    pub(super) fn review_requests(&mut self, now: Time) {
+        let mut failed = Vec::new();
+        for (&peer, partner) in &mut self.partners {
+            let timeout = self
+                .bulk
+                .overdue(usual(self.bulk.is_file(), self.latency, partner));
+            let lifetime = self.bulk.request_lifetime().max(timeout);
+            for piece in partner.supply.mark_overdue(now, timeout) {
+                if let Some(flow) = self.flows.get_mut(&piece.flow) {
+                    flow.requested.remove(&piece.number);
+                }
+            }
+            for piece in partner.supply.expired(now, lifetime) {
+                partner.supply.withdraw(piece);
+            }
+            failed.extend(partner.supply.has_failed().then_some(peer));
+        }
+
+        for peer in failed {
+            if !self.is_kept(peer) && !self.standing.is_alone {
+                self.part(now, peer, Avoidance::Failed);
+            }
+        }
+        self.timers.requests = None;
+        self.request(now);
+    }
+
+    /// Cancels the requests for the pieces of `flow` that are `is_needless`.
+    pub(super) fn withdraw_requests(&mut self, flow: u64, is_needless: impl Fn(u64) -> bool) {
+        let mut needless = Vec::new();
+        for (&peer, partner) in &self.partners {
+            let pieces = partner
+                .supply
+                .requests()
+                .iter()
+                .map(|request| request.piece);
+            let pieces = pieces.filter(|piece| piece.flow == flow && is_needless(piece.number));
+            needless.extend(pieces.map(|piece| (peer, piece)));
+        }
+
+        for (peer, piece) in needless {
+            let partner = self.partners.get_mut(&peer).expect("listed above");
+            push_number(&mut partner.outbox.note(flow).cancellations, piece.number);
+            if let Some(request) = partner.supply.withdraw(piece) {
+                self.reopen(&request);
+            }
+            self.wake(peer);
+        }
+    }
+
+    /// Lets the piece of an ended request be requested again.
+    pub(super) fn reopen(&mut self, request: &Request) {
+        // The piece of an overdue one may have been requested elsewhere since.
+        if let Some(flow) = self
+            .flows
+            .get_mut(&request.piece.flow)
+            .filter(|_| !request.is_overdue)
+        {
+            flow.requested.remove(&request.piece.number);
+        }
+    }
+
+    fn on_answer(&mut self, now: Time, from: NodeId, piece: PieceId, bytes: usize) {
+        let Some(partner) = self.partners.get_mut(&from) else {
+            return;
+        };
+        partner.received += bytes as u64;
+
+        let patience = if self.standing.is_alone {
+            ALONE_PATIENCE
+        } else {
+            1
+        };
+        let prompt = patience * self.bulk.prompt(partner.rtt);
+        if let Some(took) = partner.supply.on_answer(now, self.bulk, piece, prompt) {
+            partner.gave += bytes as u64;
+            self.latency = (7 * self.latency + took) / 8;
+        }
+    }
+
+    /// The partners that may be asked for a piece of `flow`, each with its cost.
+    fn suppliers(&self, now: Time, flow: u64) -> Vec<(Duration, NodeId)> {
+        let state = &self.flows[&flow];
+        let has_news = |partner: &Partner| {
+            let offers = partner.announcement(flow).map(|latest| &latest.offers);
+            offers.is_some_and(|offers| state.lacks_any(self.bulk, offers))
+        };
+
+        let open = self.partners.iter().filter(|(_, partner)| {
+            partner.supply.is_open(now, state.usual_bytes()) && has_news(partner)
+        });
+        open.map(|(&peer, partner)| (partner.supply.cost(), peer))
+            .collect()
+    }
+
+    /// Requests one piece from `peer`. Returns its new cost, or `None` if it gets no request.
+    fn request_from(&mut self, now: Time, peer: NodeId, tag: u64) -> Option<Duration> {
+        let (flow, partner) = (self.flows.get_mut(&tag)?, self.partners.get(&peer)?);
+        if !partner.supply.is_open(now, flow.usual_bytes()) {
+            return None;
+        }
+
+        let offers = &partner.announcement(tag)?.offers;
+        let others = self.partners.iter().filter(|&(&other, partner)| {
+            other != peer && other != flow.source && partner.supply.is_reliable()
+        });
+        let others = others.filter_map(|(_, partner)| Some(&partner.announcement(tag)?.offers));
+        let overdue = partner.supply.requests().iter();
+        let overdue = overdue.filter(|request| request.is_overdue && request.piece.flow == tag);
+        let choice = Choice {
+            flow,
+            range: flow.searched(self.bulk, offers),
+            offers,
+            others: &others.collect::<Vec<&PieceSet>>(),
+            overdue: &overdue
+                .map(|request| request.piece.number)
+                .collect::<Vec<_>>(),
+        };
+        let number = choice.pick(flow.sizes.is_empty(), &mut self.rng)?;
+
+        let partner = self.partners.get_mut(&peer)?;
+        partner
+            .supply
+            .request(now, PieceId { flow: tag, number }, flow.bytes_of(number));
+        push_number(&mut partner.outbox.note(tag).requests, number);
+        flow.requested.insert(number);
+
+        let cost = partner.supply.cost();
+        self.wake(peer);
+        Some(cost)
+    }
+
+    fn arm_requests(&mut self, now: Time) {
+        for partner in self.partners.values() {
+            let timeout = self
+                .bulk
+                .overdue(usual(self.bulk.is_file(), self.latency, partner));
+            let deadlines = [
+                partner.supply.overdue_at(timeout),
+                partner.supply.resumes_at(now),
+            ];
+            for at in deadlines.into_iter().flatten() {
+                set_earliest(
+                    &mut self.timers.requests,
+                    at.max(now + Duration::from_micros(1)),
+                );
+            }
+        }
+    }
+}
+
+/// The time that an answer of `partner` usually takes. All pieces of a file share this node's
+/// downlink, so the `overall` time counts for them too.
+fn usual(is_file: bool, overall: Duration, partner: &Partner) -> Duration {
+    if is_file {
+        partner.supply.latency.max(overall)
+    } else {
+        partner.supply.latency
+    }
+}

@@ -1,0 +1,388 @@
+//! The source's part: deals each piece, and watches for its echo.
+//!
+//! An *echo* is the announcement of a piece by several partners that did not get it from the
+//! source. It proves that the first receiver has passed the piece on, whatever that one claims.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    time::Duration,
+};
+
+use opus_core::{NodeId, Time};
+
+use crate::{
+    command::PieceId, kind::Bulk, partner::Partner, ration::Ration, set::PieceSet, window::Window,
+};
+
+/// A stream is dealt to this many partners: one for each piece of a segment, and for its parity.
+const HANDS_MAX: usize = 14;
+/// The echo time that is assumed at first.
+const ECHO_ASSUMED: Duration = Duration::from_millis(600);
+/// A piece is dealt again after one and a half usual echo times, plus this.
+const ECHO_MARGIN: Duration = Duration::from_millis(200);
+/// A partner whose piece had no echo gets no further ones for this long: of a file, of a stream.
+const REST: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
+/// Differences between echo times below this are noise.
+const ECHO_NOISE: Duration = Duration::from_millis(100);
+/// The source of a file offers its pieces once it has dealt none for this long.
+const IDLE_AFTER: Duration = Duration::from_millis(400);
+/// Maximum copies of a stream's piece that are dealt because of missing echoes.
+const REPEATS_MAX: usize = 2;
+
+/// The state of a flow at its source.
+#[derive(Debug)]
+pub(crate) struct Dealer {
+    /// Pieces that wait for a partner. Bounded by the held pieces.
+    pub(crate) undealt: BTreeMap<u64, Undealt>,
+    /// Dealt pieces without an echo so far. Bounded by the held pieces.
+    watched: BTreeMap<u64, Deal>,
+    /// Of a stream: the pieces that are not offered yet, and when they were published.
+    hidden: BTreeMap<u64, Time>,
+    /// One entry for each partner that was dealt a piece.
+    hands: BTreeMap<NodeId, Hand>,
+    usual_echo: Duration,
+    last_hand: NodeId,
+    dealt_at: Option<Time>,
+    /// Whether the last announcement withheld all pieces of a file.
+    pub(crate) was_dealing: bool,
+    pub(crate) ration: Ration,
+}
+
+/// A piece that waits for a partner.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Undealt {
+    /// The number of copies that are due.
+    pub(crate) copies: usize,
+    /// The partners that have had it.
+    pub(crate) given: BTreeSet<NodeId>,
+}
+
+#[derive(Debug)]
+struct Deal {
+    given: BTreeSet<NodeId>,
+    latest: NodeId,
+    at: Time,
+    /// Of a file: the bytes that occupy the window of `latest` until it announces the piece.
+    unconfirmed_bytes: Option<usize>,
+    repeats: usize,
+}
+
+/// The record of one partner as a first receiver.
+#[derive(Debug)]
+struct Hand {
+    echo: Duration,
+    rests_until: Time,
+    window: Window,
+}
+
+impl Dealer {
+    pub(crate) fn new() -> Self {
+        Self {
+            undealt: BTreeMap::new(),
+            watched: BTreeMap::new(),
+            hidden: BTreeMap::new(),
+            hands: BTreeMap::new(),
+            usual_echo: ECHO_ASSUMED,
+            last_hand: NodeId([0; 32]),
+            dealt_at: None,
+            was_dealing: false,
+            ration: Ration::default(),
+        }
+    }
+
+    pub(crate) fn publish(&mut self, now: Time, bulk: Bulk, number: u64, copies: usize) {
+        let given = BTreeSet::new();
+        self.undealt.insert(number, Undealt { copies, given });
+        if !bulk.is_file() {
+            self.hidden.insert(number, now);
+        }
+    }
+
+    pub(crate) fn forget(&mut self, numbers: &Range<u64>) {
+        self.undealt.retain(|number, _| !numbers.contains(number));
+        self.hidden.retain(|number, _| !numbers.contains(number));
+
+        let gone: Vec<u64> = self
+            .watched
+            .range(numbers.clone())
+            .map(|(&n, _)| n)
+            .collect();
+        for number in gone {
+            self.stop_watching(number);
+        }
+    }
+
+    pub(crate) fn on_partner_gone(&mut self, peer: NodeId) {
+        self.hands.remove(&peer);
+        for deal in self.watched.values_mut().filter(|deal| deal.latest == peer) {
+            deal.unconfirmed_bytes = None;
+        }
+    }
+
+    /// The next partner in turn for a piece of a file: one that wants it and can pass it on.
+    pub(crate) fn hand_for_file(
+        &self,
+        now: Time,
+        piece: PieceId,
+        bytes: usize,
+        partners: &BTreeMap<NodeId, Partner>,
+        is_line_free: bool,
+    ) -> Option<NodeId> {
+        let given = &self.undealt.get(&piece.number)?.given;
+        let is_fit = |(peer, partner): &(&NodeId, &Partner)| {
+            let spreads = partner.standing.is_some_and(|is| is.serves && !is.is_alone);
+            let wants = partner.announcement(piece.flow).is_some_and(|latest| {
+                latest.wanted.contains(&piece.number) && !latest.offers.contains(piece.number)
+            });
+            let is_ready = |hand: &Hand| hand.rests_until <= now && hand.window.admits(bytes);
+
+            spreads
+                && wants
+                && (is_line_free || partner.is_local)
+                && !given.contains(peer)
+                && self.hands.get(peer).is_none_or(is_ready)
+        };
+        self.next_in_turn(partners.iter().filter(is_fit).map(|(&peer, _)| peer))
+    }
+
+    /// The next partner in turn for a piece of a stream, among those with the earliest echoes.
+    pub(crate) fn hand_for_stream(
+        &self,
+        now: Time,
+        number: u64,
+        partners: &BTreeMap<NodeId, Partner>,
+    ) -> Option<NodeId> {
+        let given = &self.undealt.get(&number)?.given;
+        let free = partners.iter().filter(|(peer, _)| !given.contains(peer));
+        let serving = free.clone().filter(|(_, partner)| partner.serves());
+        let mut hands: Vec<_> = serving
+            .map(|(&peer, _)| (self.merit(now, peer), peer))
+            .collect();
+        hands.sort_unstable();
+
+        let Some(&((is_best_resting, _), _)) = hands.first() else {
+            // Nobody passes pieces on, so the same members must get them all.
+            let members = free.filter(|(_, partner)| partner.standing.is_some());
+            return members
+                .map(|(&peer, _)| peer)
+                .min_by_key(|peer| peer.folded());
+        };
+        hands.retain(|&((is_resting, _), _)| is_resting == is_best_resting);
+        hands.truncate(HANDS_MAX);
+
+        let ((_, median), _) = hands[hands.len() / 2];
+        hands.retain(|&((_, echo), _)| echo <= median * 3 / 2 + ECHO_NOISE);
+        self.next_in_turn(hands.into_iter().map(|(_, peer)| peer))
+    }
+
+    /// Records that `peer` gets a copy of the undealt piece `number`.
+    pub(crate) fn on_dealt(
+        &mut self,
+        now: Time,
+        bulk: Bulk,
+        number: u64,
+        peer: NodeId,
+        bytes: usize,
+    ) {
+        let Some(undealt) = self.undealt.get_mut(&number) else {
+            return;
+        };
+        undealt.given.insert(peer);
+        undealt.copies = undealt.copies.saturating_sub(1);
+        let given = undealt.given.clone();
+        if undealt.copies == 0 {
+            self.undealt.remove(&number);
+        }
+
+        let earlier = self.stop_watching(number);
+        let unconfirmed_bytes = bulk.is_file().then_some(bytes);
+        self.hand(peer).window.take(unconfirmed_bytes.unwrap_or(0));
+        let deal = Deal {
+            given,
+            latest: peer,
+            at: now,
+            unconfirmed_bytes,
+            repeats: earlier.map_or(0, |deal| deal.repeats),
+        };
+        self.watched.insert(number, deal);
+        (self.last_hand, self.dealt_at) = (peer, Some(now));
+    }
+
+    /// Whether piece `number` is on its way to `peer`.
+    pub(crate) fn has_given(&self, number: u64, peer: NodeId) -> bool {
+        let deal = self.watched.get(&number);
+        deal.is_some_and(|deal| deal.latest == peer && deal.unconfirmed_bytes.is_some())
+    }
+
+    /// Frees the window of `peer` for the pieces of a file that it has announced.
+    pub(crate) fn confirm(&mut self, now: Time, flow: u64, peer: NodeId, partner: &Partner) {
+        let Some(hand) = self.hands.get_mut(&peer) else {
+            return;
+        };
+
+        let prompt = Bulk::File.prompt(partner.rtt) + Bulk::File.announce_interval();
+        for (&number, deal) in &mut self.watched {
+            if deal.latest == peer
+                && partner.offers(PieceId { flow, number })
+                && let Some(bytes) = deal.unconfirmed_bytes.take()
+            {
+                hand.window
+                    .adapt(Bulk::File, bytes, now.since(deal.at) < prompt);
+                hand.window.release(bytes);
+                deal.at = now;
+            }
+        }
+    }
+
+    /// Looks for echoes, and makes pieces without one undealt again. Adds the pieces that may be
+    /// offered from now on to `news`.
+    pub(crate) fn review(
+        &mut self,
+        now: Time,
+        bulk: Bulk,
+        flow: u64,
+        partners: &BTreeMap<NodeId, Partner>,
+        bytes_of: impl Fn(u64) -> usize,
+    ) -> Vec<u64> {
+        let mut revealed = Vec::new();
+        for number in self.watched.keys().copied().collect::<Vec<_>>() {
+            let deal = &self.watched[&number];
+            let (peer, took) = (deal.latest, now.since(deal.at));
+            if has_echo(PieceId { flow, number }, &deal.given, partners) {
+                if deal.unconfirmed_bytes.is_some() && took < self.patience(bulk) {
+                    continue;
+                }
+                self.stop_watching(number);
+                self.on_echo(peer, took, partners.contains_key(&peer));
+            } else if took >= self.patience(bulk) || !partners.contains_key(&peer) {
+                self.on_silence(now, bulk, number, bytes_of(number));
+            } else {
+                continue;
+            }
+            revealed.extend(bulk.is_file().then_some(number));
+        }
+
+        let is_due = |_: &u64, published: &mut Time| *published + bulk.hidden() <= now;
+        let due = self
+            .hidden
+            .iter_mut()
+            .filter_map(|(n, at)| is_due(n, at).then_some(*n));
+        revealed.extend(due);
+        self.hidden.retain(|number, at| !is_due(number, at));
+        revealed
+    }
+
+    /// Whether a review may have work.
+    pub(crate) fn is_busy(&self) -> bool {
+        !self.watched.is_empty() || !self.hidden.is_empty() || self.was_dealing
+    }
+
+    /// Whether the line is better spent on new pieces of a file than on requests.
+    pub(crate) fn is_dealing(&self, now: Time) -> bool {
+        !self.undealt.is_empty() && self.dealt_at.is_some_and(|at| now < at + IDLE_AFTER)
+    }
+
+    /// Removes the pieces from `offers` that should reach a partner through other members.
+    pub(crate) fn hide(&self, now: Time, bulk: Bulk, is_needy: bool, offers: &mut PieceSet) {
+        if !bulk.is_file() {
+            let first = self.hidden.keys().next().copied().unwrap_or(u64::MAX);
+            return offers.remove(&(first..u64::MAX));
+        }
+        if is_needy {
+            return;
+        }
+        if self.is_dealing(now) {
+            *offers = PieceSet::default();
+        }
+        for &number in self.watched.keys() {
+            offers.remove(&(number..number + 1));
+        }
+    }
+
+    fn on_echo(&mut self, peer: NodeId, took: Duration, is_partner: bool) {
+        self.usual_echo = (15 * self.usual_echo + took) / 16;
+        if is_partner {
+            let hand = self.hand(peer);
+            hand.echo = (3 * hand.echo + took) / 4;
+        }
+    }
+
+    /// Rests the receiver of a piece without an echo, and deals the piece again if that may help.
+    fn on_silence(&mut self, now: Time, bulk: Bulk, number: u64, bytes: usize) {
+        let Some(mut deal) = self.stop_watching(number) else {
+            return;
+        };
+        self.usual_echo = (15 * self.usual_echo + now.since(deal.at)) / 16;
+        if let Some(hand) = self.hands.get_mut(&deal.latest) {
+            hand.rests_until = now + if bulk.is_file() { REST.0 } else { REST.1 };
+            hand.window.collapse();
+        }
+
+        let may_repeat = deal.repeats < REPEATS_MAX && self.hidden.contains_key(&number);
+        if self.undealt.contains_key(&number)
+            || !(bulk.is_file() || (may_repeat && self.ration.spend(bytes, 0)))
+        {
+            return;
+        }
+        let given = deal.given.clone();
+        self.undealt.insert(number, Undealt { copies: 1, given });
+        if !bulk.is_file() {
+            (deal.repeats, deal.at) = (deal.repeats + 1, now);
+            self.watched.insert(number, deal);
+        }
+    }
+
+    fn stop_watching(&mut self, number: u64) -> Option<Deal> {
+        let mut deal = self.watched.remove(&number)?;
+        let hand = self.hands.get_mut(&deal.latest);
+        if let Some((hand, bytes)) = hand.zip(deal.unconfirmed_bytes.take()) {
+            hand.window.release(bytes);
+        }
+        Some(deal)
+    }
+
+    fn patience(&self, bulk: Bulk) -> Duration {
+        let patience = self.usual_echo * 3 / 2 + ECHO_MARGIN;
+        if bulk.is_file() {
+            patience.clamp(bulk.hidden(), 2 * bulk.hidden())
+        } else {
+            patience.min(bulk.hidden())
+        }
+    }
+
+    /// Whether `peer` rests, and its echo time. An untried partner counts as somewhat slow.
+    fn merit(&self, now: Time, peer: NodeId) -> (bool, Duration) {
+        let known = |hand: &Hand| (now < hand.rests_until, hand.echo);
+        let untried = (false, self.usual_echo * 5 / 4);
+        self.hands.get(&peer).map_or(untried, known)
+    }
+
+    fn hand(&mut self, peer: NodeId) -> &mut Hand {
+        self.hands.entry(peer).or_insert(Hand {
+            echo: self.usual_echo,
+            rests_until: Time::ZERO,
+            window: Window::INITIAL,
+        })
+    }
+
+    fn next_in_turn(&self, peers: impl Iterator<Item = NodeId>) -> Option<NodeId> {
+        peers.min_by_key(|&peer| (peer <= self.last_hand, peer))
+    }
+}
+
+/// Whether a quarter of the other serving partners offers `piece`. Fewer could all be lying.
+fn has_echo(
+    piece: PieceId,
+    given: &BTreeSet<NodeId>,
+    partners: &BTreeMap<NodeId, Partner>,
+) -> bool {
+    let others = partners.iter();
+    let others = others.filter(|(peer, partner)| partner.serves() && !given.contains(peer));
+    let quorum = match others.clone().count() {
+        count @ 0..=1 => count,
+        2..=3 => 1,
+        count => count.div_ceil(4).max(2),
+    };
+    others.filter(|(_, partner)| partner.offers(piece)).count() >= quorum
+}

@@ -1,0 +1,361 @@
+//! The message between partners, and its encoding.
+//!
+//! Messages may overtake each other, so each states the sender's standing and whole announcements.
+//! Numbers are LEB128, except flow tags and the words of bitmaps, which are little-endian.
+//!
+//! | part | fields |
+//! |---|---|
+//! | message | flags (one byte), serial, with a greeting the age in ms, and notes up to the end |
+//! | note | flow tag, one byte with a bit for each further part, and these parts |
+//! | announcement | two ranges (run, wanted) as start and length, first word's index, count, words |
+//! | requests, refusals, cancellations | count, and each number as its XOR with the previous one |
+
+use std::{ops::Range, time::Duration};
+
+use opus_core::Malformed;
+
+use crate::set::{PieceSet, SUMMARY_WORDS_MAX};
+
+/// Maximum notes in a message, which then fits 64 KiB. Further flows wait for the next one.
+pub(crate) const NOTES_MAX: usize = 8;
+/// Maximum numbers in a list, which is also the most requests that a partner has open.
+pub(crate) const NUMBERS_MAX: usize = 256;
+/// All piece numbers are below this, so that sums of them cannot overflow.
+pub(crate) const NUMBER_END: u64 = 1 << 63;
+
+const GREETING: u8 = 1;
+const FAREWELL: u8 = 2;
+const SERVES: u8 = 4;
+const ALONE: u8 = 8;
+const STALLED: u8 = 16;
+const REPLY: u8 = 32;
+
+/// All that one partner has to tell another.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Message {
+    /// Counts the sender's messages in this partnership.
+    pub serial: u64,
+    /// The state of the partnership.
+    pub step: Step,
+    /// The sender's situation.
+    pub standing: Standing,
+    /// The news of each flow.
+    pub notes: Vec<FlowNote>,
+}
+
+/// The state of a partnership, as the sender of a message sees it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Step {
+    /// The sender's first message.
+    Greeting {
+        /// The time since it joined. It needs no earlier pieces of a stream.
+        age: Duration,
+        /// Whether this answers the receiver's greeting.
+        is_reply: bool,
+    },
+    /// Any later message.
+    #[default]
+    Continuing,
+    /// The partnership is refused or over.
+    Farewell,
+}
+
+/// A member's situation. A false claim gains no more than an honest member gets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Standing {
+    /// Whether its owner lets it serve others.
+    pub serves: bool,
+    /// Whether it has at most one partner that serves.
+    pub is_alone: bool,
+    /// Whether it has waited long for the next piece of a file, which no partner delivers.
+    pub is_stalled: bool,
+}
+
+/// The news of one flow.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FlowNote {
+    /// The flow's tag.
+    pub flow: u64,
+    /// Replaces the sender's previous announcement.
+    pub announcement: Option<Announcement>,
+    /// Pieces that the sender requests.
+    pub requests: Vec<u64>,
+    /// Requested pieces that it will not send.
+    pub refusals: Vec<u64>,
+    /// Requested pieces that it has received elsewhere.
+    pub cancellations: Vec<u64>,
+}
+
+/// The pieces that a member offers, and those that it would take.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Announcement {
+    /// The pieces that it serves.
+    pub offers: PieceSet,
+    /// The range in which it takes the pieces that it lacks.
+    pub wanted: Range<u64>,
+}
+
+impl Message {
+    /// Ends or refuses a partnership.
+    pub const FAREWELL: Self = Self {
+        serial: 0,
+        step: Step::Farewell,
+        standing: Standing {
+            serves: false,
+            is_alone: false,
+            is_stalled: false,
+        },
+        notes: Vec::new(),
+    };
+
+    /// Appends the message to `out`.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
+        out.push(
+            flag(matches!(self.step, Step::Greeting { .. }), GREETING)
+                | flag(
+                    matches!(self.step, Step::Greeting { is_reply: true, .. }),
+                    REPLY,
+                )
+                | flag(self.step == Step::Farewell, FAREWELL)
+                | flag(self.standing.serves, SERVES)
+                | flag(self.standing.is_alone, ALONE)
+                | flag(self.standing.is_stalled, STALLED),
+        );
+        put_number(out, self.serial);
+        if let Step::Greeting { age, .. } = self.step {
+            put_number(out, u64::try_from(age.as_millis()).unwrap_or(0));
+        }
+
+        for note in &self.notes {
+            note.encode(out);
+        }
+    }
+
+    /// Decodes a message. Unknown flags of the message are ignored, for the sake of later releases.
+    ///
+    /// Errors: the bytes are cut short, or exceed a limit.
+    pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
+        Reader(bytes)
+            .message()
+            .ok_or(Malformed::Invalid("invalid message between partners"))
+    }
+}
+
+impl FlowNote {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let lists = [&self.requests, &self.refusals, &self.cancellations];
+        let mut parts = u8::from(self.announcement.is_some());
+        for (bit, list) in (1..).zip(lists) {
+            parts |= u8::from(!list.is_empty()) << bit;
+        }
+        out.extend_from_slice(&self.flow.to_le_bytes());
+        out.push(parts);
+
+        if let Some(Announcement { offers, wanted }) = &self.announcement {
+            for range in [&offers.run, wanted] {
+                put_number(out, range.start);
+                put_number(out, range.end.saturating_sub(range.start));
+            }
+            put_number(out, offers.base);
+            put_number(out, offers.words.len() as u64);
+            out.extend(offers.words.iter().flat_map(|word| word.to_le_bytes()));
+        }
+
+        for list in lists.into_iter().filter(|list| !list.is_empty()) {
+            put_number(out, list.len() as u64);
+            let mut previous = 0;
+            for &number in list {
+                put_number(out, number ^ std::mem::replace(&mut previous, number));
+            }
+        }
+    }
+}
+
+fn put_number(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number.to_le_bytes()[0] | 0x80);
+        number >>= 7;
+    }
+    out.push(number.to_le_bytes()[0]);
+}
+
+/// The unread bytes of a message.
+struct Reader<'a>(&'a [u8]);
+
+impl Reader<'_> {
+    fn message(&mut self) -> Option<Message> {
+        let [flags] = self.take()?;
+        let serial = self.number()?;
+        let step = if flags & GREETING != 0 {
+            let age = Duration::from_millis(self.number()?);
+            let is_reply = flags & REPLY != 0;
+            Step::Greeting { age, is_reply }
+        } else if flags & FAREWELL != 0 {
+            Step::Farewell
+        } else {
+            Step::Continuing
+        };
+
+        let mut notes = Vec::new();
+        while !self.0.is_empty() && notes.len() < NOTES_MAX {
+            notes.push(self.note()?);
+        }
+
+        self.0.is_empty().then_some(Message {
+            serial,
+            step,
+            standing: Standing {
+                serves: flags & SERVES != 0,
+                is_alone: flags & ALONE != 0,
+                is_stalled: flags & STALLED != 0,
+            },
+            notes,
+        })
+    }
+
+    fn note(&mut self) -> Option<FlowNote> {
+        let mut note = FlowNote {
+            flow: u64::from_le_bytes(self.take()?),
+            ..FlowNote::default()
+        };
+        let [parts] = self.take()?;
+        if parts & 1 != 0 {
+            note.announcement = Some(self.announcement()?);
+        }
+
+        let lists = [
+            &mut note.requests,
+            &mut note.refusals,
+            &mut note.cancellations,
+        ];
+        for (bit, list) in (1..).zip(lists) {
+            if parts >> bit & 1 == 0 {
+                continue;
+            }
+            let mut previous = 0;
+            for _ in 0..self.count(NUMBERS_MAX)? {
+                previous ^= self.number()?;
+                list.push(previous);
+            }
+        }
+        Some(note)
+    }
+
+    fn announcement(&mut self) -> Option<Announcement> {
+        let (run, wanted, base) = (self.range()?, self.range()?, self.number()?);
+        let count = self.count(SUMMARY_WORDS_MAX)?;
+        if base + count > NUMBER_END / 64 {
+            return None;
+        }
+
+        let words = (0..count).map(|_| self.take().map(u64::from_le_bytes));
+        let words = words.collect::<Option<_>>()?;
+        let mut offers = PieceSet { run, base, words };
+        offers.trim();
+        Some(Announcement { offers, wanted })
+    }
+
+    fn range(&mut self) -> Option<Range<u64>> {
+        let start = self.number()?;
+        let end = start + self.number()?;
+        (end < NUMBER_END).then_some(start..end)
+    }
+
+    fn count(&mut self, max: usize) -> Option<u64> {
+        self.number().filter(|&count| count <= max as u64)
+    }
+
+    /// Nine bytes hold 63 bits.
+    fn number(&mut self) -> Option<u64> {
+        let mut number = 0;
+        for shift in (0..63).step_by(7) {
+            let [byte] = self.take()?;
+            number |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Some(number);
+            }
+        }
+        None
+    }
+
+    fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
+        let (bytes, rest) = self.0.split_first_chunk()?;
+        self.0 = rest;
+        Some(*bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn sample() -> Message {
+        let first = 3 << 40;
+        let offers: PieceSet = (first..first + 5).chain([first + 9]).collect();
+        Message {
+            serial: 1,
+            step: Step::Greeting {
+                age: Duration::from_millis(300),
+                is_reply: false,
+            },
+            standing: Standing {
+                serves: true,
+                ..Standing::default()
+            },
+            notes: vec![FlowNote {
+                flow: 7,
+                announcement: Some(Announcement {
+                    offers: offers.summary(),
+                    wanted: first + 5..first + 517,
+                }),
+                requests: vec![first + 6, first + 5],
+                refusals: Vec::new(),
+                cancellations: vec![2],
+            }],
+        }
+    }
+
+    fn encoded(message: &Message) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        message.encode(&mut bytes);
+        bytes
+    }
+
+    #[test]
+    fn encoding_matches_the_golden_bytes() {
+        let golden = [
+            &[5, 1, 0xac, 2, 7, 0, 0, 0, 0, 0, 0, 0, 11][..],
+            &[0x80, 0x80, 0x80, 0x80, 0x80, 0x60, 5],
+            &[0x85, 0x80, 0x80, 0x80, 0x80, 0x60, 0x80, 4],
+            &[0x80, 0x80, 0x80, 0x80, 0xc0, 1, 1, 0, 2, 0, 0, 0, 0, 0, 0],
+            &[2, 0x86, 0x80, 0x80, 0x80, 0x80, 0x60, 3, 1, 2],
+        ];
+        assert_eq!(encoded(&sample()), golden.concat());
+        assert_eq!(Message::decode(&golden.concat()).unwrap(), sample());
+    }
+
+    #[test]
+    fn rejects_lists_and_notes_beyond_their_limits() {
+        let mut long_list = sample();
+        long_list.notes[0].requests = vec![1; NUMBERS_MAX + 1];
+        let mut many_notes = sample();
+        many_notes.notes = vec![FlowNote::default(); NOTES_MAX + 1];
+
+        assert!(Message::decode(&encoded(&long_list)).is_err());
+        assert!(Message::decode(&encoded(&many_notes)).is_err());
+    }
+
+    proptest! {
+        #[test]
+        fn altered_message_is_rejected_or_encodes_again(index in 0_usize..53, byte: u8) {
+            let mut bytes = encoded(&sample());
+            bytes[index] = byte;
+            if let Ok(message) = Message::decode(&bytes) {
+                prop_assert_eq!(Message::decode(&encoded(&message)).unwrap(), message);
+            }
+        }
+    }
+}

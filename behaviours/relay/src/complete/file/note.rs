@@ -1,0 +1,152 @@
+//! The note on a file, which precedes each top for a child that fetches pieces.
+//!
+//! It is an edge frame with the sequence number [`FileNote::SEQ`]. Its payload has seven numbers
+//! (u64, little-endian), in the order of the fields; all bits set stands for `None`. Times are in
+//! milliseconds. Further bytes are ignored, for the sake of later releases.
+
+use std::time::Duration;
+
+use bytes::BytesMut;
+
+use crate::{
+    bulk::piece::SEQ_END,
+    complete::Complete,
+    context::{ControlHeader, Ctx},
+    header::{FrameKind, u64_at},
+    overlay::failover::wire::EDGE_TAG,
+    peer::PeerIndex,
+};
+
+const FIELDS: usize = 7;
+
+/// What a parent knows about a flow's latest file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct FileNote {
+    /// The flow's tag.
+    pub(crate) flow: u64,
+    pub(super) first: u64,
+    /// The source has dropped the frames before this one.
+    pub(super) floor: u64,
+    /// One past the last frame.
+    pub(super) end: Option<u64>,
+    pub(super) bytes: Option<u64>,
+    pub(super) age: Duration,
+    pub(super) closed_for: Option<Duration>,
+}
+
+impl FileNote {
+    pub(crate) const SEQ: u64 = u64::MAX - 4;
+
+    /// Returns `None` for a short or inconsistent payload.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let bytes = bytes.get(..8 * FIELDS)?;
+        let [flow, first, floor, end, length, age, closed] =
+            std::array::from_fn(|index| u64_at(bytes, 8 * index));
+        let optional = |number: u64| (number != u64::MAX).then_some(number);
+
+        let is_valid = (1..=floor).contains(&first)
+            && floor < SEQ_END
+            && optional(end).is_none_or(|end| (first..SEQ_END).contains(&end));
+        is_valid.then(|| Self {
+            flow,
+            first,
+            floor,
+            end: optional(end),
+            bytes: optional(length),
+            age: Duration::from_millis(age),
+            closed_for: optional(closed).map(Duration::from_millis),
+        })
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(0);
+        let fields: [u64; FIELDS] = [
+            self.flow,
+            self.first,
+            self.floor,
+            self.end.unwrap_or(u64::MAX),
+            self.bytes.unwrap_or(u64::MAX),
+            ms(self.age),
+            self.closed_for.map_or(u64::MAX, ms),
+        ];
+        fields
+            .iter()
+            .flat_map(|field| field.to_le_bytes())
+            .collect()
+    }
+}
+
+impl Complete {
+    /// Writes the note on the flow's file for `peer`, if there is one.
+    pub(in crate::complete) fn write_file_note(
+        &self,
+        ctx: &mut Ctx<'_>,
+        peer: PeerIndex,
+        out: &mut BytesMut,
+    ) {
+        let Some(file) = self.file.as_ref().filter(|_| ctx.peers.get(peer).pulls) else {
+            return;
+        };
+
+        let note = FileNote {
+            flow: self.name.tag,
+            first: file.first,
+            floor: file.floor,
+            end: file.end,
+            bytes: file.bytes,
+            age: ctx.now.since(file.began),
+            closed_for: file.closed.map(|at| ctx.now.since(at)),
+        };
+        let control = ControlHeader {
+            kind: FrameKind::Top,
+            flags: 0,
+            seq: FileNote::SEQ,
+        };
+        ctx.write_control(peer, EDGE_TAG, control, &note.encode(), out);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOTE: FileNote = FileNote {
+        flow: 7,
+        first: 3,
+        floor: 4,
+        end: Some(9),
+        bytes: None,
+        age: Duration::from_millis(258),
+        closed_for: Some(Duration::ZERO),
+    };
+
+    #[test]
+    fn note_survives_its_encoding_and_further_bytes() {
+        let mut bytes = NOTE.encode();
+        assert_eq!(
+            bytes[32..42],
+            [255, 255, 255, 255, 255, 255, 255, 255, 2, 1]
+        );
+        bytes.push(0);
+        assert_eq!(FileNote::decode(&bytes), Some(NOTE));
+    }
+
+    #[test]
+    fn rejects_short_and_inconsistent_notes() {
+        assert_eq!(FileNote::decode(&NOTE.encode()[1..]), None);
+        for note in [
+            FileNote { first: 0, ..NOTE },
+            FileNote { floor: 2, ..NOTE },
+            FileNote {
+                end: Some(2),
+                ..NOTE
+            },
+            FileNote {
+                floor: SEQ_END,
+                ..NOTE
+            },
+        ] {
+            assert_eq!(FileNote::decode(&note.encode()), None);
+        }
+    }
+}
