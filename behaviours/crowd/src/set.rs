@@ -20,6 +20,14 @@ pub struct PieceSet {
 }
 
 impl PieceSet {
+    /// The set of all numbers in `run`, for an announcement.
+    pub fn of_run(run: Range<u64>) -> Self {
+        Self {
+            run,
+            ..Self::default()
+        }
+    }
+
     /// Whether the set has no piece.
     pub fn is_empty(&self) -> bool {
         self.run.is_empty() && self.words.is_empty()

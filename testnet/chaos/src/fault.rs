@@ -133,6 +133,8 @@ pub enum Misconduct {
     Misses,
     /// It falsely accuses its parent.
     Complains,
+    /// It announces pieces that it lacks, which also fakes echoes, and sends none.
+    Pretends,
 }
 
 /// How a node stops.

@@ -14,7 +14,7 @@ use crate::{
 
 /// The sequence number of the edge frames that carry [`opus_crowd::Message`]s. Their payload is the
 /// overlay's id and the message, and their tag field proves that the sender has the overlay's key.
-pub(crate) const MESSAGE_SEQ: u64 = u64::MAX - 3;
+pub const MESSAGE_SEQ: u64 = u64::MAX - 3;
 
 /// An overlay's crowd.
 #[derive(Debug)]

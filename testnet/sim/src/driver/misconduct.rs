@@ -5,13 +5,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use opus_chaos::Misconduct;
 use opus_core::Rng;
-use opus_relay::{Forward, FrameKind, HEADER_BYTES, Header};
+use opus_crowd::{Message, PieceSet};
+use opus_relay::{CROWD_MESSAGE_SEQ, Forward, FrameKind, HEADER_BYTES, Header};
 use rand::RngExt;
 
 use super::{Driver, Host};
 
 /// See [`Misconduct::Jumps`]. No run sends this many frames.
 pub(crate) const JUMP: u64 = 1 << 32;
+/// Pieces beyond its latest that a [`Misconduct::Pretends`] announces: some seconds of video.
+const PRETENDED: u64 = 32;
 /// See [`Misconduct::Delays`].
 const DELAY: Duration = Duration::from_secs(3);
 
@@ -59,6 +62,10 @@ impl<H: Host> Driver<H> {
         {
             return None;
         }
+        let conduct = self.faulty.get(&from).and_then(|sender| sender.conduct);
+        if conduct == Some(Misconduct::Pretends) && header.seq == CROWD_MESSAGE_SEQ {
+            return Some((exaggerated(&frame, &header), Duration::ZERO));
+        }
         let Some(sender) = self.faulty.get_mut(&from).filter(|_| is_data) else {
             return Some((frame, Duration::ZERO));
         };
@@ -67,7 +74,7 @@ impl<H: Host> Driver<H> {
             Some(Misconduct::Alters) => *content.get_mut(3)? |= 0x80,
             Some(Misconduct::Jumps) => header.seq |= JUMP,
             Some(Misconduct::Delays) => return Some((frame, DELAY)),
-            Some(Misconduct::Withholds) => return None,
+            Some(Misconduct::Withholds | Misconduct::Pretends) => return None,
             Some(Misconduct::Weak) if sender.rng.random_ratio(1, 3) => return None,
             Some(Misconduct::Weak | Misconduct::Misses | Misconduct::Complains) | None => {
                 return Some((frame, Duration::ZERO));
@@ -76,4 +83,20 @@ impl<H: Host> Driver<H> {
         let forged = (sender.relay)(self.nodes[from].host.as_ref()?).tagged(&header, &content)?;
         Some(([&frame[..4], &forged].concat().into(), Duration::ZERO))
     }
+}
+
+/// The message to a partner in `frame`, with announcements that fill all gaps and run ahead.
+fn exaggerated(frame: &[u8], header: &Header) -> Bytes {
+    let (overlay, message) = frame[HEADER_BYTES..].split_at(8);
+    let mut message = Message::decode(message).expect("relays write valid messages");
+    for note in &mut message.notes {
+        if let Some(offers) = note.announcement.as_mut().map(|all| &mut all.offers) {
+            let span = offers.span();
+            *offers = PieceSet::of_run(span.start..span.end + PRETENDED);
+        }
+    }
+
+    let mut payload = overlay.to_vec();
+    message.encode(&mut payload);
+    [&header.write(payload.len())[..4], &frame[4..HEADER_BYTES], &payload].concat().into()
 }

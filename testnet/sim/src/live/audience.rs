@@ -1,6 +1,6 @@
 //! The record of a run: when each node lived, where it was in the tree, and which segments it got.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use opus_chaos::Misconduct;
 use opus_core::Time;
@@ -99,6 +99,21 @@ impl Segment {
 }
 
 impl Audience {
+    /// For each honest relay: the part of its segments from `since` on that has arrived at all.
+    pub(super) fn shares(&self, since: Time) -> BTreeMap<usize, f64> {
+        let mut counts = BTreeMap::<usize, (u32, u32)>::new();
+        for segment in self.segments.iter().filter(|segment| segment.due >= since) {
+            for node in self.owed(segment, Duration::ZERO) {
+                let (arrived, owed) = counts.entry(node).or_default();
+                *arrived += u32::from(segment.delays[node].is_some());
+                *owed += 1;
+            }
+        }
+
+        let share = |(node, (arrived, owed))| (node, f64::from(arrived) / f64::from(owed));
+        counts.into_iter().map(share).collect()
+    }
+
     /// The honest relays that are owed `segment`: they have started up, and live until it is late.
     pub(super) fn owed(&self, segment: &Segment, within: Duration) -> impl Iterator<Item = usize> {
         let due = segment.due;

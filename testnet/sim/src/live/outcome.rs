@@ -32,6 +32,12 @@ pub struct LiveOutcome {
     pub in_time: f64,
     /// Fraction of the pairs in which it never had the whole segment.
     pub never: f64,
+    /// Fraction of the relays that got 99 % of their segments.
+    pub whole: f64,
+    /// Relays that got less than half of their segments, and whose node reports no cause.
+    pub untold: usize,
+    /// Bytes of all frames, also control frames, for each byte that reached a program.
+    pub sent_per_needed: f64,
     /// Percentiles of the delay of whole segments, in milliseconds.
     pub delay_ms: BTreeMap<&'static str, u64>,
     /// Highest upload of any node within 10 s, as a fraction of its limit.
@@ -91,7 +97,10 @@ impl LiveOutcome {
         delays.sort_unstable();
         let depths: Vec<_> = pairs().filter_map(|(it, node)| it.depth(node)).collect();
         let (late_pairs, late_branches) = explain(audience, first, within);
+        let shares = audience.shares(since);
+        let whole = shares.values().filter(|&&share| share >= RECOVERED).count();
         Self {
+            whole: whole as f64 / shares.len().max(1) as f64,
             deaths: audience.lives.iter().filter_map(|life| life.death).count(),
             pairs: count,
             forged_delivered: audience.forged,

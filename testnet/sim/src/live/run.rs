@@ -29,6 +29,8 @@ use crate::{
 const FRAME_BYTES: usize = 60_000;
 /// A line that slows down twice keeps this rate, bytes per second: 500 kbit/s.
 const RATE_MIN: u32 = 62_500;
+/// A relay with less than this part of the segments must report it.
+const STARVED_BELOW: f64 = 0.5;
 /// Bootstrap contacts of a node, drawn from the living ones.
 const CONTACTS: usize = 3;
 /// Time after the last segment in which late frames can still arrive.
@@ -54,6 +56,8 @@ enum Action {
         silent: bool,
     },
     TakeOver,
+    /// A faulty relay begins its misconduct.
+    Misbehave(usize, Misconduct),
 }
 
 /// A run in progress.
@@ -75,6 +79,7 @@ struct Run<'a> {
     sender: usize,
     /// Of a file: the number of segments that the sender's node has taken.
     published: usize,
+    delivered_bytes: u64,
     /// The traffic and the senders' frame bytes when the measurement began.
     baseline: (Snapshot, u64),
     /// The peaks and the frame bytes of each node that has died.
@@ -131,6 +136,7 @@ impl<'a> Run<'a> {
             audience: Audience::default(),
             sender: SOURCE,
             published: 0,
+            delivered_bytes: 0,
             departed: BTreeMap::new(),
         };
         run.start(Duration::ZERO);
@@ -142,12 +148,8 @@ impl<'a> Run<'a> {
             run.schedule(at, Action::StartRelay);
         }
         run.schedule(at_s(world.measured_s), Action::BeginMeasurement);
-        let (first, period) = (
-            at_s(world.stream_s),
-            Duration::from_secs_f64(world.segment_s),
-        );
-        let times = (0..).map(|number| first + period * number);
-        for due in times.take_while(|&due| due < at_s(world.duration_s)) {
+        let first = at_s(world.stream_s);
+        for due in world.segment_times() {
             run.schedule(if world.is_file { first } else { due }, Action::Encode);
         }
         for (at, silent) in deaths.into_iter().zip([true, false].into_iter().cycle()) {
@@ -210,6 +212,9 @@ impl<'a> Run<'a> {
 
     fn on_delivery(&mut self, node: usize, delivery: &Delivery) {
         let (now, count) = (self.driver.now(), self.frames_per_segment());
+        if node != self.sender {
+            self.delivered_bytes += delivery.data.len() as u64;
+        }
         if delivery.seq & JUMP != 0 || delivery.data.get(3).is_some_and(|&it| it != 0) {
             self.audience.forged += 1;
         } else if let Some(&[low, high, index]) = delivery.data.first_chunk() {
@@ -253,6 +258,12 @@ impl<'a> Run<'a> {
             }
             Action::LoseSource { silent } => self.kill(SOURCE, silent),
             Action::TakeOver => self.take_over(),
+            Action::Misbehave(node, misconduct) => {
+                let seed = self.seed.derive("node", node as u64);
+                let rng = seed.derive("misconduct", 0).rng();
+                self.driver
+                    .misbehave(node, Some(misconduct), |host| host.node.relay(), rng);
+            }
         }
         self.run_programs();
     }
@@ -269,15 +280,21 @@ impl<'a> Run<'a> {
         let relay = node.checked_sub(SENDERS);
         let fault = relay.and_then(|it| self.scenario.fault_of(it));
         let misconduct = fault.map(|it| it.kind);
-        if misconduct.is_some() {
-            let rng = seed.derive("misconduct", 0).rng();
-            self.driver
-                .misbehave(node, misconduct, |it| it.node.relay(), rng);
+        if let Some(fault) = fault {
+            let begins = if fault.turns {
+                let measured = at_s(self.world.measured_s).0..at_s(self.world.duration_s).0;
+                Time(seed.derive("turn", 0).rng().random_range(measured))
+            } else {
+                now
+            };
+            self.schedule(begins.max(now), Action::Misbehave(node, fault.kind));
         }
         let up_mbit = if node < SENDERS {
             self.world.source_up_mbit
         } else if fault.is_some_and(|it| it.boasts) {
             1_000.0
+        } else if let Some(weak) = self.world.weak.filter(|weak| relay.is_some_and(|relay| weak.includes(relay))) {
+            weak.up_mbit
         } else {
             rng.random_range(self.world.up_mbit.0..=self.world.up_mbit.1)
         };
@@ -287,7 +304,8 @@ impl<'a> Run<'a> {
         let mut config = OverlayConfig::default();
         config.site.secret = seed.derive("secret", 0).bytes();
         config.relay.keys = FrameKeys::simulated(id_of(node));
-        let host = OverlayNode::new(config, Contact::bare(id_of(node)), &seed, 0);
+        let mut host = OverlayNode::new(config, Contact::bare(id_of(node)), &seed, 0);
+        host.set_disk_room(u64::MAX);
         let host = LimitedNode::new(host, bytes_of(up_mbit), self.world.limits_known, now);
         self.driver.start(node, host);
         self.audience.lives.push(Life {
@@ -403,11 +421,17 @@ impl<'a> Run<'a> {
             .zip(0..)
             .map(frame)
             .collect();
-        let overlay = self.overlay;
+        let (overlay, count) = (self.overlay, self.world.segment_times().count());
+        let file_bytes = self.world.is_file.then_some((count * bytes) as u64);
+        let is_last = self.world.is_file && usize::from(number) + 1 == count;
+
         // A segment that the node refuses is missing at every relay, which the figures show.
         let sent = self.driver.mutate(self.sender, |host, now| {
             host.with(now, |node| {
-                node.publish(now, overlay, 0, &frames, false).ok()
+                if file_bytes.is_some() {
+                    node.begin_file(now, overlay, file_bytes);
+                }
+                node.publish(now, overlay, 0, &frames, is_last).ok()
             })
         });
         sent.flatten().is_some()
@@ -432,6 +456,26 @@ impl<'a> Run<'a> {
         senders.map(|node| self.load(node).1).sum()
     }
 
+    /// The relays that lack segments at the end, and whose node does not report a cause.
+    fn untold(&self) -> usize {
+        let is_told = |node| {
+            let site = self.driver.host(node).map(|host| host.node.site());
+            site.is_none_or(|site| {
+                site.obstacle(self.overlay).is_some() || !site.missed_targets().is_empty()
+            })
+        };
+        let shares = self.audience.shares(at_s(self.world.measured_s));
+        let starved = shares.into_iter().filter(|&(_, share)| share < STARVED_BELOW);
+        starved.filter(|&(node, _)| !is_told(node)).count()
+    }
+
+    /// The frames of all nodes, relative to the payload that has reached programs.
+    fn sent_per_needed(&self) -> f64 {
+        let nodes = 0..self.audience.lives.len();
+        let sent: u64 = nodes.map(|node| self.load(node).1).sum();
+        sent as f64 / self.delivered_bytes.max(1) as f64
+    }
+
     fn outcome(&self) -> LiveOutcome {
         let (world, nodes) = (self.world, 0..self.audience.lives.len());
         let since = at_s(world.measured_s);
@@ -452,6 +496,8 @@ impl<'a> Run<'a> {
             events: self.driver.trace.events(),
             trace_hash: self.driver.trace.hash(),
             times_optimum: self.times_optimum(),
+            untold: self.untold(),
+            sent_per_needed: self.sent_per_needed(),
             limit_sent: peak(|it| it.sent),
             limit_offered: peak(|it| it.offered),
             backlog_s: peak(|it| it.backlog_s),

@@ -1,7 +1,10 @@
 //! The TOML format of scenarios with `kind = "live"`.
 
+use std::time::Duration;
+
 use opus_apps::Spec;
 use opus_chaos::Misconduct;
+use opus_core::Time;
 use opus_net::Conditions;
 use serde::{Deserialize, Serialize};
 
@@ -33,7 +36,7 @@ pub struct Scenario {
     pub variant: Vec<toml::Table>,
 }
 
-/// Relays that misbehave from their start. No segment is owed to them.
+/// Relays that misbehave. No segment is owed to them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Faulty {
@@ -44,6 +47,19 @@ pub struct Faulty {
     /// Whether they claim 1 Gbit/s, which attracts children.
     #[serde(default)]
     pub boasts: bool,
+    /// Whether each is honest until a random moment of the measurement.
+    #[serde(default)]
+    pub turns: bool,
+}
+
+/// Relays with another line than the rest.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct WeakRelays {
+    /// Their share of the relays.
+    pub percent: u8,
+    /// Their upload limit, Mbit/s.
+    pub up_mbit: f64,
 }
 
 /// Relays, uplinks and the stream. Times are seconds since the start.
@@ -54,6 +70,8 @@ pub struct World {
     pub relays: usize,
     /// The range from which each relay's upload limit is drawn uniformly, Mbit/s.
     pub up_mbit: (f64, f64),
+    /// Relays whose limit is not drawn from that range.
+    pub weak: Option<WeakRelays>,
     /// Upload limit of the source's node and of the standby's, Mbit/s.
     pub source_up_mbit: f64,
     /// Whether the nodes know their limits. Otherwise only their lines limit them.
@@ -110,6 +128,10 @@ impl ScenarioKind for Scenario {
         let (up_min, up_max) = world.up_mbit;
         within("world.up_mbit", up_min, 0.5..=1e4)?;
         within("world.up_mbit", up_max, up_min..=1e4)?;
+        if let Some(weak) = world.weak {
+            within("world.weak.percent", weak.percent, 0..=100)?;
+            within("world.weak.up_mbit", weak.up_mbit, 0.5..=1e4)?;
+        }
         within("world.source_up_mbit", world.source_up_mbit, 0.5..=1e4)?;
         within("world.stream_mbit", world.stream_mbit, 0.5..=1e4)?;
         within("world.segment_s", world.segment_s, 0.1..=200.0)?;
@@ -148,6 +170,24 @@ impl ScenarioKind for Scenario {
 
     fn figure(&self, outcome: &LiveOutcome, name: &str) -> Option<Vec<f64>> {
         (name == "defects").then(|| vec![outcome.defects.len() as f64])
+    }
+}
+
+impl World {
+    /// The times at which the encoder finishes a segment.
+    pub(super) fn segment_times(&self) -> impl Iterator<Item = Time> + use<> {
+        let period = Duration::from_secs_f64(self.segment_s);
+        let [first, end] = [self.stream_s, self.duration_s].map(|s| Time::from_secs(s.into()));
+        let times = (0..).map(move |number| first + period * number);
+        times.take_while(move |&due| due < end)
+    }
+}
+
+impl WeakRelays {
+    /// Whether the relay with this number is weak. They are spread evenly.
+    pub(super) fn includes(self, relay: usize) -> bool {
+        let up_to = |count: usize| count * usize::from(self.percent) / 100;
+        up_to(relay + 1) > up_to(relay)
     }
 }
 
