@@ -159,6 +159,16 @@ impl StateDir {
         self.shared.space.room_for_content()
     }
 
+    /// Sets the size of all spools, the unnamed files that hold transfers.
+    pub fn set_spool_bytes(&self, bytes: u64) {
+        self.shared.space.set_spool_bytes(bytes);
+    }
+
+    /// Bytes that all spools together may occupy if the directory has the limit `limit_bytes`.
+    pub fn room_for_spools(&self, limit_bytes: u64) -> u64 {
+        self.shared.space.room_for_spools(limit_bytes)
+    }
+
     /// Runs `write`, which adds at most `bytes` to the directory. On a full disk, it runs again
     /// with space from the reserve, as far as `priority` permits.
     ///

@@ -21,6 +21,7 @@ pub mod programs;
 mod runtime;
 pub mod service;
 pub mod specs;
+mod spool;
 mod survey;
 mod sys;
 pub mod tunnel;

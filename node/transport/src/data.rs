@@ -5,6 +5,7 @@
 //! task. A batch of frames takes the lock once. Deliveries wait in the queue of their attachment,
 //! which the core bounds to 4 MiB per sink. Events wait in a bounded queue for the node's loop.
 
+mod files;
 pub mod flags;
 mod members;
 mod plane;
@@ -19,11 +20,12 @@ use std::{
 };
 
 use opus_core::{NodeId, Time};
-use opus_relay::{Command, Event, FlowId, Forward, Uploaded};
+use opus_relay::{Command, DiskJob, Event, FlowId, Forward, Uploaded};
 use opus_swarm::{Clock, frames::Wake};
 use tokio::sync::Notify;
 
 pub use self::{
+    files::FlowFile,
     members::{GroupMembers, MemberLists},
     queue::{DirectDelivery, Echo, QueueResult},
     sink::{Batch, Deliveries},
@@ -51,6 +53,8 @@ pub struct Data {
     event_ready: Notify,
     /// Signals that a source may have buffer space again, or that frames became stable.
     progress: Notify,
+    /// Signals that a disk job is queued.
+    disk_ready: Notify,
 }
 
 #[derive(Debug)]
@@ -64,6 +68,8 @@ struct PlaneState {
     sinks: BTreeMap<u32, SinkQueue>,
     events: VecDeque<Event>,
     events_dropped: u64,
+    /// The core bounds the jobs in flight.
+    disk_jobs: VecDeque<DiskJob>,
     senders: LocalSenders,
     /// When [`Data::run`] wakes up. It is never after the core's deadline, but may be before it,
     /// since each batch of frames postpones that deadline.
@@ -88,12 +94,14 @@ impl Data {
                 sinks: BTreeMap::new(),
                 events: VecDeque::new(),
                 events_dropped: 0,
+                disk_jobs: VecDeque::new(),
                 armed: None,
                 pace: None,
             }),
             rearm: Notify::new(),
             event_ready: Notify::new(),
             progress: Notify::new(),
+            disk_ready: Notify::new(),
         }
     }
 
@@ -222,6 +230,10 @@ impl Data {
                 queue.notify(notice);
             }
         }
+        while let Some(job) = inner.forward.poll_disk() {
+            inner.disk_jobs.push_back(job);
+            self.disk_ready.notify_one();
+        }
         while let Some(peer) = inner.forward.poll_wake() {
             if let Some(wake) = inner.wakes.get(&peer) {
                 wake.wake();
@@ -242,6 +254,10 @@ impl Data {
         }
     }
 
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "all other events are for the node's loop"
+    )]
     fn on_event(&self, inner: &mut PlaneState, event: Event) {
         match event {
             Event::Stable {
@@ -261,18 +277,7 @@ impl Data {
                 self.progress.notify_waiters();
             }
             Event::WindowOpen { .. } => self.progress.notify_waiters(),
-            Event::SlowSink { .. }
-            | Event::SlowBranch { .. }
-            | Event::Liveness { .. }
-            | Event::LinkOutcomes { .. }
-            | Event::Progress { .. }
-            | Event::Backlog { .. }
-            | Event::Lost { .. }
-            | Event::Installed { .. }
-            | Event::FlowCounts { .. }
-            | Event::Refused { .. }
-            | Event::Forged { .. }
-            | Event::Offence { .. } => {
+            event => {
                 if inner.events.len() >= EVENTS_MAX {
                     inner.events_dropped += 1;
                 } else {

@@ -7,8 +7,9 @@
 //! A file counts with its length or its allocated blocks, whichever is larger.
 //!
 //! The reserve and each of the ledger's two files may take an eighth of the limit, specs a sixth,
-//! and components half. Fetched programs get the rest. The account never deletes files of other
-//! programs; if they exceed the limit, essential writes still succeed and `doctor` reports it.
+//! and components half. Fetched programs, hosted content and spools get the rest. The account
+//! never deletes files of other programs; if they exceed the limit, essential writes still succeed
+//! and `doctor` reports it.
 
 use std::{
     collections::BTreeSet,
@@ -44,6 +45,9 @@ const OLD_EPOCHS_FILE: &str = "ledger.previous";
 
 /// Hosted content leaves this much of the disk free, and of the limit too, or an eighth if less.
 const CONTENT_MARGIN_BYTES: u64 = 16 << 20;
+
+/// Spools leave this much of the disk free, for the node's state and for other programs.
+const SPOOL_MARGIN_BYTES: u64 = 64 << 20;
 
 /// Entries that one scan counts. Overflow: further entries are not counted.
 const ENTRIES_MAX: usize = 200_000;
@@ -85,6 +89,8 @@ struct Account {
     component_bytes: u64,
     /// The part of `node_bytes` that is hosted content.
     content_bytes: u64,
+    /// The part of `node_bytes` that is spools. They have no names, so no scan finds them.
+    spool_bytes: u64,
     /// Space promised to components, bytes.
     claimed_bytes: u64,
     /// Writes in progress, bytes.
@@ -186,6 +192,18 @@ impl Space {
             .saturating_sub(CONTENT_MARGIN_BYTES.min(limit / 8))
     }
 
+    pub(super) fn set_spool_bytes(&self, bytes: u64) {
+        let mut account = self.account();
+        account.node_bytes = account.node_bytes.saturating_sub(account.spool_bytes) + bytes;
+        account.spool_bytes = bytes;
+        self.publish(&account);
+    }
+
+    pub(super) fn room_for_spools(&self, limit_bytes: u64) -> u64 {
+        let free_bytes = free_bytes(&self.root).unwrap_or(u64::MAX);
+        self.account().room_for_spools(limit_bytes, free_bytes)
+    }
+
     /// Returns up to `bytes` of the reserve to a full disk. `false`: `priority` has none left.
     pub(super) fn release(&self, bytes: u64, priority: Priority) -> bool {
         let _account = self.account();
@@ -263,7 +281,7 @@ impl Space {
 
     fn scan(&self, account: &mut Account) {
         (account.node_bytes, account.component_bytes) = measure(&self.root);
-        account.node_bytes += account.content_bytes;
+        account.node_bytes += account.content_bytes + account.spool_bytes;
         self.publish(account);
     }
 
@@ -354,6 +372,17 @@ impl Account {
         let components = self.component_bytes.max(self.claimed_bytes);
         let node = self.node_bytes.saturating_add(self.pending_bytes);
         node.saturating_add(components)
+    }
+
+    /// The total that spools may reach. They take half of the free space, because a receiver's own
+    /// copy needs as much. So the total does not fall while a spool and its copy grow together.
+    fn room_for_spools(&self, limit_bytes: u64, free_bytes: u64) -> u64 {
+        let others = self.committed().saturating_sub(self.spool_bytes);
+        let margin = CONTENT_MARGIN_BYTES.min(limit_bytes / 8);
+        let within_limit = limit_bytes.saturating_sub(others).saturating_sub(margin);
+
+        let growth = free_bytes.saturating_sub(SPOOL_MARGIN_BYTES) / 2;
+        within_limit.min(self.spool_bytes.saturating_add(growth))
     }
 }
 

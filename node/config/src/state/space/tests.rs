@@ -73,3 +73,33 @@ fn space_promised_to_components_is_counted_once() {
     let promised = space.claim(u64::MAX, BTreeSet::new());
     assert!((360 * KIB..=396 * KIB).contains(&promised), "{promised}");
 }
+
+#[test]
+fn spools_count_as_used_but_keep_their_room() {
+    let (_temp, space) = space(&[]);
+    let (used, room) = (space.used_bytes(), space.room_for_spools(1_024 * KIB));
+
+    space.set_spool_bytes(300 * KIB);
+    space.enforce(1_024 * KIB);
+    assert_eq!(space.used_bytes(), used + 300 * KIB);
+    assert_eq!(space.room_for_spools(1_024 * KIB), room);
+
+    space.set_spool_bytes(0);
+    assert_eq!(space.used_bytes(), used);
+}
+
+#[test]
+fn spools_leave_half_of_the_disk_to_their_copies() {
+    let room = |spool_bytes, free_bytes: u64| {
+        let account = Account {
+            node_bytes: spool_bytes,
+            spool_bytes,
+            ..Account::default()
+        };
+        account.room_for_spools(u64::MAX, SPOOL_MARGIN_BYTES + free_bytes)
+    };
+
+    assert_eq!(room(0, 1_000), 500);
+    assert_eq!(room(400, 200), 500);
+    assert_eq!(room(0, 0), 0);
+}
