@@ -8,6 +8,7 @@ pub mod app;
 pub mod attach;
 pub mod config;
 mod content;
+pub mod crowd;
 pub mod dicast;
 mod forward;
 pub mod frame;

@@ -244,6 +244,8 @@ macro_rules! for_each_added_method {
             NodePing, "node.ping", App, NodePing, Reply<Pinged>;
             NodeRelay, "node.relay", App, Empty, Reply<RelayStatus>;
             AppRefresh, "app.refresh", App, AppRefresh, Reply<Refreshed>;
+            BeginFile, "frames.begin_file", Component, BeginFile, Reply<Empty>;
+            CrowdShow, "crowd.show", Component, OverlayShow, Reply<CrowdView>;
         }
     };
 }

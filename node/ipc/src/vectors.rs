@@ -102,6 +102,8 @@ pub const ADDED_TYPES: &[BodyTypes] = &[
     types::<message::survey::NodePing, message::survey::Pinged>("node.ping"),
     types::<message::Empty, message::relay::RelayStatus>("node.relay"),
     types::<message::refresh::AppRefresh, message::refresh::Refreshed>("app.refresh"),
+    types::<message::crowd::BeginFile, message::Empty>("frames.begin_file"),
+    types::<message::OverlayShow, message::crowd::CrowdView>("crowd.show"),
 ];
 
 /// Returns the name and content of each file, sorted by name.

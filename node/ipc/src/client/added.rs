@@ -11,6 +11,7 @@ use crate::{
         Empty, Fault, FromClient, FromNode, Hello, ListedReplica, NameForget, NameLine, NameList,
         NameSet, Names, OverlayShow, ReplicaPage, RouteList, ShareKeep, ShareLine, ShareStop,
         Shares, TunnelOpen, TunnelOpened, TunnelPermit,
+        crowd::{BeginFile, CROWD_FEATURE, CrowdView},
         frame::Named,
         network::{NetworkUpdate, NetworkView},
         refresh::{AppRefresh, REFRESH_FEATURE, Refreshed},
@@ -103,6 +104,25 @@ impl Client {
         let rest = std::time::Duration::from_millis(1_000_u64.saturating_sub(age_ms));
         tokio::time::sleep(rest).await;
         Ok(Refreshed::default())
+    }
+
+    /// Declares the next frames of an attachment as a file. Does nothing at an older node.
+    pub async fn begin_file(&self, params: &BeginFile) -> Result<(), CallError> {
+        if self.has_feature(CROWD_FEATURE) {
+            let Empty {} = self.call_added(AddedMethod::BeginFile, params).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the files and partners of `app` at this node. An older node has none.
+    pub async fn crowd(&self, app: &str) -> Result<CrowdView, CallError> {
+        if !self.has_feature(CROWD_FEATURE) {
+            return Ok(CrowdView::default());
+        }
+
+        let app = app.to_owned();
+        self.call_added(AddedMethod::CrowdShow, &OverlayShow { app })
+            .await
     }
 
     /// Calls `node.relay`.

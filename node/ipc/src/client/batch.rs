@@ -42,6 +42,22 @@ impl Batch {
         }
     }
 
+    /// Like [`Self::of_bytes`], in frames of the largest size, which share the memory of `bytes`.
+    pub fn of_file(mut bytes: Bytes, last: bool) -> Self {
+        if bytes.is_empty() && last {
+            return Self::end();
+        }
+
+        let mut batch = Self {
+            last,
+            ..Self::default()
+        };
+        while !bytes.is_empty() {
+            batch.push(bytes.split_to(bytes.len().min(PAYLOAD_MAX)));
+        }
+        batch
+    }
+
     /// Adds a message to the last of `batches` if it fits there, and else to new ones.
     pub fn append(batches: &mut Vec<Self>, mut message: Bytes) {
         while message.len() > PAYLOAD_MAX {

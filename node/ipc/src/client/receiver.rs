@@ -14,8 +14,8 @@ use crate::message::{
     attach::{GAPS_FEATURE, POSITIONS_MAX},
 };
 
-/// Frames in flight from the node: 64 of 48 KiB are 3 MiB, within a client's 4 MiB.
-const CREDIT: u64 = 64;
+/// Frames in flight from the node: 60 of 64 KiB and their headers fit a client's 4 MiB.
+const CREDIT: u64 = 60;
 
 /// Pause before attaching again, in case the node ends each attachment at once.
 const REATTACH_DELAY: Duration = Duration::from_millis(100);

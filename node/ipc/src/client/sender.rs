@@ -4,6 +4,7 @@
 //! the sinks have it. A crash of the node loses accepted frames, so the sender keeps each batch
 //! until it is confirmed. After attaching again, it resends them as possible duplicates.
 //! It also names the last confirmed frame, so that a sink which was left behind sees a gap.
+//! Of a file with a known length, it keeps only the position.
 
 mod window;
 
@@ -23,6 +24,7 @@ use crate::{
     message::{
         After, AppDetach, AttachParams, Attached, Code, Fault, FlushParams, Flushed, FramesFlush,
         FramesSend, MembersParams, SendParams, Sent,
+        crowd::{BeginFile, FileLine},
     },
     wire::{MESSAGE_MAX, PAYLOAD_MAX},
 };
@@ -80,6 +82,19 @@ pub struct Sender {
     was_denied: bool,
     /// When a group first refused frames since it last accepted some.
     busy_since: Option<Instant>,
+    file: Option<SentFile>,
+}
+
+/// The file that a sender has begun. Offsets count its payload bytes.
+#[derive(Clone, Copy, Debug, Default)]
+struct SentFile {
+    bytes: Option<u64>,
+    /// Start of the next batch.
+    offset: u64,
+    /// Batches below this offset were sent before.
+    offset_max: u64,
+    /// Whether the current attachment has declared it.
+    is_declared: bool,
 }
 
 impl Sender {
@@ -105,6 +120,7 @@ impl Sender {
             flush: Fuse::terminated(),
             was_denied: false,
             busy_since: None,
+            file: None,
         })
     }
 
@@ -144,10 +160,54 @@ impl Sender {
 
     /// Starts sending `batch`, and keeps it even after an error. Requires [`Sender::has_room`].
     pub async fn send(&mut self, batch: Batch) -> Result<(), CallError> {
-        self.totals.frames += batch.messages();
-        self.totals.bytes += batch.bytes as u64;
-        self.window.push(batch.clone());
-        self.begin(batch, false).await
+        let mut is_repeated = false;
+        if let Some(file) = self.file.as_mut().filter(|file| file.bytes.is_some()) {
+            is_repeated = file.offset < file.offset_max;
+            file.offset += batch.bytes as u64;
+            file.offset_max = file.offset_max.max(file.offset);
+            self.window.push_outline(&batch);
+        } else {
+            self.window.push(batch.clone());
+        }
+
+        if is_repeated {
+            self.totals.resent += batch.messages();
+        } else {
+            self.totals.frames += batch.messages();
+            self.totals.bytes += batch.bytes as u64;
+        }
+        self.begin(batch, is_repeated && self.client.has_feature("keep"))
+            .await
+    }
+
+    /// Declares the rest of the stream as a file, which receivers fetch from each other. Only the
+    /// first call counts.
+    ///
+    /// With a length, it must precede all batches, and the sender keeps none of them. The program
+    /// then needs its own loop, with [`Sender::rewind_file`] in place of [`Sender::resend`].
+    pub fn begin_file(&mut self, bytes: Option<u64>) {
+        self.file.get_or_insert(SentFile {
+            bytes,
+            ..SentFile::default()
+        });
+    }
+
+    /// After [`Sender::reattach`], returns the offset from which the program must send the same
+    /// batches of its file again. `None` without a file of known length.
+    pub fn rewind_file(&mut self) -> Option<u64> {
+        let file = self.file.as_mut().filter(|file| file.bytes.is_some())?;
+        file.offset = file.offset.saturating_sub(self.window.bytes);
+        self.window.clear();
+        Some(file.offset)
+    }
+
+    /// Confirms batches by a report of [`Client::crowd`]. Flushes confirm a file in large steps,
+    /// because the node takes it far ahead of the slowest receiver.
+    pub fn confirm_file(&mut self, file: &FileLine) {
+        let is_own = file.src == self.attached.id && file.flow == self.flow;
+        if is_own && let Some(stable) = file.stable {
+            self.window.confirm_frames(&(file.first..=stable));
+        }
     }
 
     /// Waits for the next reply from the node, or for the end of the attachment. Cancel safe.
@@ -201,6 +261,11 @@ impl Sender {
 
     /// Sends all unconfirmed batches again. Returns the number of their messages.
     pub async fn resend(&mut self) -> Result<u64, CallError> {
+        if self.file.is_some_and(|file| file.bytes.is_some()) {
+            let msg = "the batches of a file are not kept; call rewind_file, and send them again";
+            return Err(Fault::new(Code::BadRequest, msg).into());
+        }
+
         let batches = self.window.rewind();
         let messages = batches.iter().map(Batch::messages).sum();
         self.totals.resent += messages;
@@ -250,6 +315,13 @@ impl Sender {
         self.totals
     }
 
+    /// Payload bytes that are confirmed.
+    pub fn confirmed_bytes(&self) -> u64 {
+        let file = self.file.filter(|file| file.bytes.is_some());
+        let sent = file.map_or(self.totals.bytes, |file| file.offset);
+        sent.saturating_sub(self.window.bytes)
+    }
+
     async fn enqueue(&mut self, batch: Batch) -> Result<(), CallError> {
         while !self.has_room() {
             let step = self.progress().await;
@@ -293,11 +365,18 @@ impl Sender {
             .await??
             .attached();
         self.ended = wait_for_end(self.client.clone(), self.attached.att);
+        if let Some(file) = &mut self.file {
+            file.is_declared = false;
+        }
         Ok(())
     }
 
     /// Calls by id, not through an `Attachment`, which would hide a lost connection.
     async fn begin(&mut self, batch: Batch, again: bool) -> Result<(), CallError> {
+        if let Some(file) = self.file.filter(|file| !file.is_declared) {
+            self.declare(file).await?;
+        }
+
         let frames = FramesSend::of(self.attached.att, batch.frames, batch.last);
         let mut params = SendParams::from(frames);
         params.flow = (self.flow != 0).then_some(self.flow);
@@ -307,16 +386,33 @@ impl Sender {
         Ok(())
     }
 
+    /// Declares the unconfirmed part of the file, which is all that this attachment will send.
+    async fn declare(&mut self, file: SentFile) -> Result<(), CallError> {
+        let confirmed = self.confirmed_bytes();
+        let params = BeginFile {
+            att: self.attached.att,
+            flow: (self.flow != 0).then_some(self.flow),
+            bytes: file.bytes.map(|bytes| bytes.saturating_sub(confirmed)),
+        };
+        self.client.begin_file(&params).await?;
+
+        self.file = Some(SentFile {
+            is_declared: true,
+            ..file
+        });
+        Ok(())
+    }
+
     fn on_reply(&mut self, sent: Sent) -> Result<(), CallError> {
         self.was_denied = false;
         self.busy_since = None;
         let batch = self.window.accept(self.attached.id, sent.seq);
-        let count = batch.frames.len() as u64;
+        let count = batch.frames as u64;
         if sent.n != count {
             let why = format!("the node accepted only {} of {count} frames", sent.n);
             return Err(Fault::new(Code::Internal, why).into());
         }
-        if let Some(offset) = batch.messages().checked_sub(1) {
+        if let Some(offset) = batch.messages.checked_sub(1) {
             self.totals.first = self.totals.first.or(Some(sent.seq));
             self.totals.last = Some(sent.seq.saturating_add(offset));
         }

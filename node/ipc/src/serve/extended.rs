@@ -12,6 +12,7 @@ use crate::{
         MembershipWatch, NameForget, NameLine, NameList, NameSet, Names, OverlayShow, ReplicaPage,
         ReportParams, Reported, ResolveParams, Resolved, RouteList, SendParams, Sent, ShareKeep,
         ShareLine, ShareStop, Shares, TunnelForward, TunnelOpen, TunnelPermit,
+        crowd::{BeginFile, CrowdView},
         network::{NetworkUpdate, NetworkView},
         refresh::{AppRefresh, Refreshed},
         relay::RelayStatus,
@@ -119,8 +120,9 @@ impl Extended {
             Self::ContentReport(params, _) => Some(&params.app),
             Self::ContentShow(params, _) => params.app.as_deref(),
             Self::AppRefresh(params, _) => Some(&params.app),
-            Self::OverlayTree(params, _) => Some(&params.app),
+            Self::OverlayTree(params, _) | Self::CrowdShow(params, _) => Some(&params.app),
             Self::FramesSend(..)
+            | Self::BeginFile(..)
             | Self::MembershipWatch(..)
             | Self::AppReport(..)
             | Self::ShareKeep(..)

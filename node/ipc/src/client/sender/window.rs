@@ -1,6 +1,6 @@
 //! The batches that a sender keeps until its receivers have confirmed them.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, ops::RangeInclusive};
 
 use opus_core::NodeId;
 use tokio::time::Instant;
@@ -8,8 +8,9 @@ use tokio::time::Instant;
 use crate::{client::batch::Batch, message::After};
 
 /// Payload bytes of unconfirmed batches: twice the 8 MiB by which a sink may fall behind before its
-/// source waits. Overflow: the oldest count as confirmed.
-const UNCONFIRMED_BYTES_MAX: usize = 16 << 20;
+/// source waits. Overflow: the oldest count as confirmed, except in a file, whose payload
+/// is not kept.
+const UNCONFIRMED_BYTES_MAX: u64 = 16 << 20;
 
 /// Unconfirmed frames, with the same overflow policy. A source waits at 2,048 or sooner.
 const UNCONFIRMED_FRAMES_MAX: usize = 16_384;
@@ -19,7 +20,7 @@ const UNCONFIRMED_FRAMES_MAX: usize = 16_384;
 /// Positions count batches from the first one ever sent.
 #[derive(Debug, Default)]
 pub(super) struct KeptBatches {
-    batches: VecDeque<Batch>,
+    batches: VecDeque<KeptBatch>,
     /// The last frame of each accepted one of `batches`.
     ends: VecDeque<SentFrame>,
     /// The last frame that will not be resent.
@@ -28,8 +29,20 @@ pub(super) struct KeptBatches {
     start: u64,
     confirmed: u64,
     pub(super) accepted: u64,
-    bytes: usize,
+    /// Payload bytes of `batches`.
+    pub(super) bytes: u64,
     frames: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct KeptBatch {
+    pub(super) frames: usize,
+    pub(super) messages: u64,
+    bytes: u64,
+    more: bool,
+    last: bool,
+    /// `None` for a part of a file, which the program can read again.
+    payload: Option<Batch>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -41,13 +54,20 @@ struct SentFrame {
 
 impl KeptBatches {
     pub(super) fn push(&mut self, batch: Batch) {
-        self.bytes += batch.bytes;
-        self.frames += batch.frames.len();
-        self.batches.push_back(batch);
+        let outline = KeptBatch::outline(&batch);
+        self.add(KeptBatch {
+            payload: Some(batch),
+            ..outline
+        });
+    }
+
+    /// Like [`Self::push`], without the payload.
+    pub(super) fn push_outline(&mut self, batch: &Batch) {
+        self.add(KeptBatch::outline(batch));
     }
 
     /// Marks the next batch as accepted from number `seq` on, and returns it.
-    pub(super) fn accept(&mut self, src: NodeId, seq: u64) -> &Batch {
+    pub(super) fn accept(&mut self, src: NodeId, seq: u64) -> &KeptBatch {
         let batch = &self.batches[self.ends.len()];
         let before = SentFrame {
             src,
@@ -56,7 +76,7 @@ impl KeptBatches {
         };
         self.settled.get_or_insert(before);
         self.ends.push_back(SentFrame {
-            seq: before.seq.saturating_add(batch.frames.len() as u64),
+            seq: before.seq.saturating_add(batch.frames as u64),
             ..before
         });
         self.accepted += 1;
@@ -69,29 +89,46 @@ impl KeptBatches {
         self.trim();
     }
 
+    /// Confirms the oldest batches that end within `frames`. The latest accepted one waits for its
+    /// flush, which also reports receivers that were left behind.
+    pub(super) fn confirm_frames(&mut self, frames: &RangeInclusive<u64>) {
+        let earlier = self.ends.iter().take(self.ends.len().saturating_sub(1));
+        let count = earlier.take_while(|end| frames.contains(&end.seq)).count();
+        self.confirm(self.start + count as u64);
+    }
+
     /// Removes confirmed messages, and accepted ones beyond the limits.
     pub(super) fn trim(&mut self) {
         while let Some(index) = self.batches.iter().position(|batch| !batch.more) {
             let end = self.start + index as u64 + 1;
-            let is_full =
-                self.bytes > UNCONFIRMED_BYTES_MAX || self.frames > UNCONFIRMED_FRAMES_MAX;
+            let is_full = self.batches[index].payload.is_some()
+                && (self.bytes > UNCONFIRMED_BYTES_MAX || self.frames > UNCONFIRMED_FRAMES_MAX);
             if end > self.accepted || (end > self.confirmed && !is_full) {
                 return;
             }
             for batch in self.batches.drain(..=index) {
                 self.bytes -= batch.bytes;
-                self.frames -= batch.frames.len();
+                self.frames -= batch.frames;
             }
             self.settled = self.ends.drain(..=index).next_back();
             self.start = end;
         }
     }
 
-    /// Returns all batches, which count as unsent again.
+    /// Returns the kept payloads. All batches count as unsent again.
     pub(super) fn rewind(&mut self) -> VecDeque<Batch> {
         (self.confirmed, self.accepted) = (self.start, self.start);
         self.ends.clear();
-        self.batches.clone()
+        let payloads = self.batches.iter().map(|batch| batch.payload.clone());
+        payloads.flatten().collect()
+    }
+
+    /// Removes all batches, which the program will push again. Keeps [`Self::after`].
+    pub(super) fn clear(&mut self) {
+        *self = Self {
+            settled: self.settled,
+            ..Self::default()
+        };
     }
 
     /// The frame after which [`Self::rewind`] continues.
@@ -114,6 +151,25 @@ impl KeptBatches {
     pub(super) fn is_accepted_to_the_end(&self) -> bool {
         let has_end = self.batches.back().is_some_and(|batch| batch.last);
         has_end && self.accepted == self.start + self.batches.len() as u64
+    }
+
+    fn add(&mut self, batch: KeptBatch) {
+        self.bytes += batch.bytes;
+        self.frames += batch.frames;
+        self.batches.push_back(batch);
+    }
+}
+
+impl KeptBatch {
+    fn outline(batch: &Batch) -> Self {
+        Self {
+            frames: batch.frames.len(),
+            messages: batch.messages(),
+            bytes: batch.bytes as u64,
+            more: batch.more,
+            last: batch.last,
+            payload: None,
+        }
     }
 }
 
@@ -145,7 +201,28 @@ mod tests {
         assert_eq!(window.after().unwrap().seq, 1);
         let resent = window.rewind().into_iter().flat_map(|batch| batch.frames);
         assert_eq!(resent.collect::<Vec<_>>(), ["b1", "b2", "b3"]);
-        assert_eq!(window.accept(NodeId([1; 32]), 9).frames, ["b1"]);
+        assert_eq!(window.accept(NodeId([1; 32]), 9).bytes, 2);
+    }
+
+    #[test]
+    fn file_stays_unconfirmed_beyond_the_limit() {
+        let batch = Batch::of_file(vec![0; 1 << 17].into(), false);
+        let mut window = KeptBatches::default();
+        for index in 0..1_000 {
+            window.push_outline(&batch);
+            window.accept(NodeId([1; 32]), 1 + 2 * index);
+            window.trim();
+        }
+        assert_eq!(window.bytes, 1_000 << 17);
+
+        window.confirm_frames(&(5_000..=6_000));
+        window.confirm_frames(&(1..=7));
+        assert_eq!(window.bytes, 997 << 17);
+        window.confirm_frames(&(1..=2_000));
+        assert_eq!(window.bytes, 1 << 17, "the last batch needs its flush");
+
+        window.clear();
+        assert_eq!((window.bytes, window.after().unwrap().seq), (0, 1_998));
     }
 
     #[test]
