@@ -11,11 +11,13 @@ use std::{
     time::Duration,
 };
 
+use opus_config::settings::Settings;
 use opus_ipc::{
     message::{
         CONTENT_FEATURE, Code, Empty, FORWARD_FEATURE, Fault, PRIVATE_FEATURE, Role,
-        SHARES_FEATURE, Status, attach::GAPS_FEATURE, network::NETWORK_FEATURE,
-        refresh::REFRESH_FEATURE, relay::RELAY_FEATURE, survey::SURVEY_FEATURE,
+        SHARES_FEATURE, Status, attach::GAPS_FEATURE, crowd::CROWD_FEATURE,
+        network::NETWORK_FEATURE, refresh::REFRESH_FEATURE, relay::RELAY_FEATURE,
+        survey::SURVEY_FEATURE,
     },
     method::ADDED_FEATURES,
     serve::{Conn, Extended, Notice, Request, Service},
@@ -45,6 +47,7 @@ pub mod checks;
 pub mod clock;
 mod config;
 mod content;
+mod crowd;
 mod ctx;
 mod dicast;
 mod doctor;
@@ -98,6 +101,8 @@ impl NodeService {
             opus_transport::task::spawn(prices::follow(handle.clone(), settings.watch()));
         }
         if let Some(state) = process.state.clone() {
+            let settings = process.settings.as_ref().map(Settings::watch);
+            crate::spool::start(handle.data(), state.clone(), settings);
             crate::content_store::start(
                 handle.clone(),
                 state,
@@ -202,6 +207,10 @@ impl Service for NodeService {
     }
 
     fn call_extended(&self, conn: &Arc<Conn>, request: Extended) {
+        if let Extended::BeginFile(params, reply) = request {
+            let job = Job::BeginFile(params, reply);
+            return frames::enqueue(&self.0.attachments, conn, params.att, job);
+        }
         if let Extended::FramesSend(params, reply) = request {
             return frames::enqueue(
                 &self.0.attachments,
@@ -228,6 +237,7 @@ impl Service for NodeService {
                     SURVEY_FEATURE,
                     RELAY_FEATURE,
                     REFRESH_FEATURE,
+                    CROWD_FEATURE,
                 ],
             ]
             .concat()
@@ -373,6 +383,7 @@ async fn dispatch_extended(state: &ServiceState, conn: &Arc<Conn>, request: Exte
             reply.end(trees::tree(ctx, conn.peer.role, &params.app).await);
         }
         Extended::AppRefresh(params, reply) => reply.end(refresh::refresh(ctx, &params.app).await),
+        Extended::CrowdShow(params, reply) => reply.end(crowd::show(ctx, &params.app).await),
         Extended::NodeRelay(_, reply) => reply.end(status::relay(ctx).await),
         Extended::NodePing(params, reply) => {
             reply.end(ping::ping(ctx, conn.peer.role, params).await);

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use opus_ipc::message::{ReplicaPage, Via, network::NetworkView, survey::OverlayTree};
+use opus_ipc::message::{
+    ReplicaPage, Via, crowd::PartnerLine, network::NetworkView, survey::OverlayTree,
+};
 use opus_site::AppState;
 use opus_transport::traffic::PastRates;
 
@@ -38,6 +40,7 @@ pub(crate) struct AppOverview {
     /// Time since `tree` and `replicas` arrived.
     pub(crate) age_s: u64,
     pub(crate) tree: Option<OverlayTree>,
+    pub(crate) partners: Vec<PartnerLine>,
     /// The list of a service's root, or why it is missing.
     pub(crate) replicas: Option<Result<ReplicaPage, String>>,
 }

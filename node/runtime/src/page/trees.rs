@@ -66,6 +66,7 @@ fn article(app: &AppOverview, index: &NodeIndex<'_>, has_room: bool) -> Markup {
                 (None, Some(it), None) => (tree(it, index)),
                 (None, None, None) => p { "Asking the other nodes…" },
             }
+            @if has_room && !app.partners.is_empty() { (partners(app, index)) }
         }
     }
 }
@@ -113,6 +114,27 @@ fn member(tree: &OverlayTree, member: &TreeMember, index: &NodeIndex<'_>) -> Mar
     }
 }
 
+fn partners(app: &AppOverview, index: &NodeIndex<'_>) -> Markup {
+    let title = format!("Partners in {}", words::name_and_owner(&app.app).0);
+    let rows = app.partners.iter().map(|partner| {
+        html! {
+            tr data-partner=(partner.peer) {
+                th scope="row" { (index.name(&partner.peer)) }
+                td { (index.path(&partner.peer)) }
+                td { (index.delay(&partner.peer)) }
+                td { (Unit::Bytes.about(partner.received)) }
+                td { (Unit::Bytes.about(partner.sent)) }
+            }
+        }
+    });
+
+    let head = ["Partner", "Path", "Delay", "Received", "Sent"];
+    html! {
+        p { "This node exchanges pieces with " (count(app.partners.len() as u64, "partner")) "." }
+        (table("replicas", &title, &head, &rows.collect::<Vec<_>>()))
+    }
+}
+
 /// Their addresses and URLs stay off the page.
 fn replicas(app: &AppOverview, list: &ReplicaPage, index: &NodeIndex<'_>) -> Markup {
     let title = format!("Replicas of {}", words::name_and_owner(&app.app).0);
@@ -141,5 +163,25 @@ fn replicas(app: &AppOverview, list: &ReplicaPage, index: &NodeIndex<'_>) -> Mar
         }
         (table("replicas", &title, &head, &rows.collect::<Vec<_>>()))
         @if app.tree.is_none() { p .aside { "The page of a replica's node shows their rates." } }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use opus_ipc::message::crowd::PartnerLine;
+
+    use super::*;
+
+    #[test]
+    fn application_shows_its_partners() {
+        let mut overview = Overview::default();
+        overview.apps.push(AppOverview {
+            partners: vec![PartnerLine::new("12D3KooWother".to_owned(), 3 << 20, 0)],
+            ..AppOverview::default()
+        });
+
+        let page = section(&overview, &NodeIndex::new("me", &overview)).into_string();
+        assert!(page.contains("data-partner=\"12D3KooWother\""), "{page}");
+        assert!(page.contains("3.0 MiB"), "{page}");
     }
 }

@@ -9,7 +9,7 @@ mod sender;
 use std::sync::Arc;
 
 use opus_ipc::{
-    message::{Code, Fault, Flushed, FramesFlush, SendParams, Sent},
+    message::{Code, Empty, Fault, Flushed, FramesFlush, SendParams, Sent, crowd::BeginFile},
     serve::Reply,
 };
 use opus_site::Ending;
@@ -28,6 +28,7 @@ const OUTBOX_MAX: usize = 64;
 pub(super) enum Job {
     Send(SendParams, Reply<Sent>),
     Flush(FramesFlush, Reply<Flushed>),
+    BeginFile(BeginFile, Reply<Empty>),
 }
 
 /// Sends the frames of one program in the order of its calls. When dropped, it fails the queued
@@ -44,6 +45,7 @@ pub(super) struct Outbox {
 #[derive(Debug)]
 enum OutboxStep {
     Send(SendParams, Reply<Sent>),
+    BeginFile(BeginFile, Reply<Empty>),
     /// In the group's queue. The receiver yields the position in the other one.
     Flush(FramesFlush, Reply<Flushed>, oneshot::Receiver<FlushMarks>),
     /// In the queue of direct messages: the place of a flush.
@@ -80,6 +82,9 @@ impl Outbox {
                 self.direct.try_send(OutboxStep::Send(params, reply))
             }
             Job::Send(params, reply) => self.group.try_send(OutboxStep::Send(params, reply)),
+            Job::BeginFile(params, reply) => {
+                self.group.try_send(OutboxStep::BeginFile(params, reply))
+            }
             Job::Flush(params, reply) => {
                 let (mark, marks) = oneshot::channel();
                 if self.direct.try_send(OutboxStep::Mark(mark)).is_err() {
@@ -91,6 +96,7 @@ impl Outbox {
         match queued.map_err(mpsc::error::TrySendError::into_inner) {
             Ok(()) | Err(OutboxStep::Mark(_)) => {}
             Err(OutboxStep::Send(_, reply)) => reply.err(queue_full()),
+            Err(OutboxStep::BeginFile(_, reply)) => reply.err(queue_full()),
             Err(OutboxStep::Flush(_, reply, _)) => reply.err(queue_full()),
         }
     }
@@ -100,6 +106,7 @@ impl Job {
     pub(super) fn refuse(self, fault: Fault) {
         match self {
             Self::Send(_, reply) => reply.err(fault),
+            Self::BeginFile(_, reply) => reply.err(fault),
             Self::Flush(_, reply) => reply.err(fault),
         }
     }
@@ -126,6 +133,12 @@ async fn run(
                     }
                     reply.end(sent);
                 }
+            },
+            OutboxStep::BeginFile(params, reply) => tokio::select! {
+                biased;
+                fault = ended(&mut end) => reply.err(fault),
+                () = reply.over() => {}
+                begun = async { sender.begin_file(&params) } => reply.end(begun),
             },
             OutboxStep::Flush(params, reply, marks) => {
                 let flushed = sender.flush(params.flow.unwrap_or(0), marks);

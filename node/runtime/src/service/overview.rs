@@ -13,7 +13,7 @@ use opus_core::{NodeId, Time};
 use opus_ipc::message::{Fault, ReplicaPage, Role, RouteList, Via};
 use tokio::{sync::Semaphore, time::timeout};
 
-use super::{ctx::ServiceCtx, network, routes, trees};
+use super::{crowd, ctx::ServiceCtx, network, routes, trees};
 use crate::{
     page::overview::{AppOverview, NearNode, Overview},
     runtime::Core,
@@ -165,6 +165,7 @@ fn apps(core: &Core, is_closed: bool) -> Vec<AppOverview> {
             .status(row.app.overlay)
             .is_none()
             .then_some(row.state),
+        partners: crowd::partners(core.data(), row.app.overlay),
         ..AppOverview::default()
     });
     apps.collect()

@@ -1,7 +1,7 @@
 //! The `doctor` checks `uplink` and `delivery`: whether the line and the trees carry what they
 //! must.
 
-use opus_config::units::about_rate;
+use opus_config::units::{about, about_rate};
 use opus_core::OverlayId;
 use opus_ipc::message::Check;
 use opus_site::Obstacle;
@@ -53,14 +53,23 @@ pub(super) fn delivery(core: &Core) -> Check {
         };
         Some((overlay, (format!("{reason}: {cause}"), fix.to_owned())))
     });
+    let shed = shed_overlays(core);
     let missing = site
         .missed_targets()
         .into_iter()
+        .filter(|overlay| !shed.contains(overlay))
         .map(|overlay| (overlay, explain_sink(core, overlay)));
     let sources = site.failing_receivers(core.now()).into_iter();
     let sources = sources
         .map(|(overlay, failing, all)| (overlay, explain_source(core, overlay, failing, all)));
-    let findings = detached.chain(missing).chain(sources).take(APPS_MAX);
+    let left_out = shed.iter().map(|&overlay| (overlay, explain_shedding()));
+    let transfers = core.data().files().into_iter();
+    let oversized = transfers
+        .filter(|file| file.stable.is_some() && file.status.is_open && file.status.lacks_room)
+        .map(|file| (file.flow.overlay, explain_room(file.status.bytes)));
+
+    let findings = detached.chain(left_out).chain(missing).chain(sources);
+    let findings = findings.chain(oversized).take(APPS_MAX);
     let (causes, fixes): (Vec<String>, Vec<String>) = findings
         .map(|(overlay, (cause, fix))| (format!("{}: {cause}", core.name_of(overlay)), fix))
         .unzip();
@@ -68,6 +77,35 @@ pub(super) fn delivery(core: &Core) -> Check {
         Some(fix) => bad("delivery", causes.join("; "), fix),
         None => good("delivery"),
     }
+}
+
+/// The overlays in which the partners lack the upload to feed this node.
+fn shed_overlays(core: &Core) -> Vec<OverlayId> {
+    let mut overlays: Vec<_> = core.site().apps().map(|row| row.app.overlay).collect();
+    core.data().inspect(|forward| {
+        overlays.retain(|&overlay| forward.crowd(overlay).is_some_and(|crowd| crowd.is_shed));
+    });
+    overlays
+}
+
+fn explain_shedding() -> (String, String) {
+    (
+        "no capacity: the members' uplinks cannot feed everyone".to_owned(),
+        "raise `opus-node limit --up` at the members, attach a program on a node with a fast \
+         uplink, or send less"
+            .to_owned(),
+    )
+}
+
+fn explain_room(bytes: Option<u64>) -> (String, String) {
+    let size = bytes.map(|bytes| format!(" of {}", about(bytes)));
+    (
+        format!(
+            "the node has no room for a file{}, so the slowest receiver holds up the others",
+            size.unwrap_or_default()
+        ),
+        "free some disk space, or: opus-node limit --disk SIZE".to_owned(),
+    )
 }
 
 fn explain_sink(core: &Core, overlay: OverlayId) -> (String, String) {

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use opus_apps::{Delivery, Spec};
 use opus_core::{Contact, NodeId, OverlayId};
-use opus_ipc::message::{Code, Fault, Flushed, SendParams, Sent};
+use opus_ipc::message::{Code, Empty, Fault, Flushed, SendParams, Sent, crowd::BeginFile};
 use opus_model::Class;
 use opus_relay::FlowId;
 use opus_site::Role;
@@ -21,6 +21,9 @@ use crate::{
 const RECIPIENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Wait before a client repeats a direct message that was refused for the moment.
 const DIRECT_RETRY_MS: u64 = 1_000;
+
+/// The highest flow number.
+const FLOW_MAX: u8 = 15;
 
 /// A program that may send.
 #[derive(Clone, Debug)]
@@ -104,6 +107,17 @@ impl ProgramSender {
             n: taken.n as u64,
             attainable: self.data.attainable(self.overlay),
         })
+    }
+
+    pub(super) fn begin_file(&self, params: &BeginFile) -> Result<Empty, Fault> {
+        let flow = params.flow.unwrap_or(0);
+        if flow > FLOW_MAX {
+            let msg = format!("flow {flow} does not exist; use 0 to {FLOW_MAX}");
+            return Err(Fault::new(Code::BadRequest, msg));
+        }
+
+        self.data.begin_file(self.flow(flow), params.bytes);
+        Ok(Empty {})
     }
 
     /// Notes the position of `flow`. The result waits until the frames up to there have arrived,
