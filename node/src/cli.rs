@@ -40,6 +40,7 @@ mod owner;
 mod permit;
 mod ping;
 mod prices;
+mod progress;
 mod publish;
 mod resolve;
 mod run;

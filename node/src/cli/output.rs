@@ -1,6 +1,9 @@
 //! Results on standard output, as text or as one JSON document, and messages on standard error.
 
-use std::io::{self, Write};
+use std::{
+    io::{self, Write},
+    sync::atomic::{AtomicBool, Ordering},
+};
 
 use opus_text::terminal::{self, Escaping};
 use serde::Serialize;
@@ -9,6 +12,12 @@ use tracing::Level;
 
 use super::exit::{Exit, Failure};
 use crate::daemon::write_stderr;
+
+/// Moves to the start of a terminal's line, and erases it.
+const ERASE_LINE: &str = "\r\x1b[K";
+
+/// Whether the terminal shows a line of [`show_status`].
+static HAS_STATUS: AtomicBool = AtomicBool::new(false);
 
 /// Destination and format of results.
 pub(super) struct Output {
@@ -121,8 +130,22 @@ pub(super) fn duration(ms: u64) -> String {
     }
 }
 
+/// Shows `text` on standard error, which must be a terminal, until the next message replaces it.
+pub(super) fn show_status(text: &str) {
+    HAS_STATUS.store(true, Ordering::Relaxed);
+    drop(io::stderr().write_all(format!("{ERASE_LINE}{text}").as_bytes()));
+}
+
+/// Erases the line of [`show_status`], if there is one.
+pub(super) fn clear_status() {
+    if HAS_STATUS.swap(false, Ordering::Relaxed) {
+        drop(io::stderr().write_all(ERASE_LINE.as_bytes()));
+    }
+}
+
 /// Writes one line to standard error, ignoring write errors.
 pub(super) fn print_error(text: &str) {
+    clear_status();
     let line = format!("opus-node: {text}");
     write_stderr(Level::ERROR, &line, &json!({"message": text}));
 }
@@ -137,6 +160,7 @@ pub(super) fn warn(text: &str) {
     if IS_IN_NODE.get() {
         return tracing::warn!("{}", text.replace("\n ", ";"));
     }
+    clear_status();
     let line = format!("opus-node: warning: {text}");
     write_stderr(Level::WARN, &line, &json!({"message": text}));
 }
@@ -146,6 +170,7 @@ pub(super) fn note(text: &str) {
     if IS_IN_NODE.get() {
         return tracing::info!("{}", text.replace("\n ", ";"));
     }
+    clear_status();
     write_stderr(Level::INFO, text, &json!({"message": text}));
 }
 

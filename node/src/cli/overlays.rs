@@ -2,9 +2,11 @@
 
 use std::io::{self, Write};
 
+use opus_config::units::about;
 use opus_ipc::message::{
-    MeshSums, OverlayLine, OverlayList, OverlayShow, OverlaySums, OverlayView,
+    MeshSums, OverlayLine, OverlayList, OverlayShow, OverlaySums, OverlayView, crowd::PartnerLine,
 };
+use serde::Serialize;
 
 use super::{
     args::{Global, OverlaysArgs},
@@ -13,6 +15,14 @@ use super::{
     output::{Output, duration, table},
     tree::draw,
 };
+
+/// The result for one application.
+#[derive(Debug, Serialize)]
+struct OverlayDetails {
+    #[serde(flatten)]
+    view: OverlayView,
+    partners: Vec<PartnerLine>,
+}
 
 /// Lists all overlays, or shows one in detail.
 pub(super) async fn overlays(
@@ -26,7 +36,12 @@ pub(super) async fn overlays(
         output.done(&tree, |to| draw(to, &tree, &client.welcome().node))
     } else if let Some(app) = args.app.clone() {
         let view = client.call(&OverlayShow { app }).await?;
-        output.done(&view, |to| show(to, &view))
+        let partners = client.crowd(&view.line.app).await?.partners;
+        let details = OverlayDetails { view, partners };
+        output.done(&details, |to| {
+            show(to, &details.view)?;
+            show_partners(to, &details.partners)
+        })
     } else {
         let lines = client.call(&OverlayList {}).await?;
         output.done(&lines, |to| list(to, &lines))
@@ -155,6 +170,14 @@ fn show(to: &mut dyn Write, view: &OverlayView) -> io::Result<()> {
     Ok(())
 }
 
+fn show_partners(to: &mut dyn Write, partners: &[PartnerLine]) -> io::Result<()> {
+    for partner in partners {
+        let (peer, received, sent) = (&partner.peer, about(partner.received), about(partner.sent));
+        writeln!(to, "  partner    {peer}  {received} received, {sent} sent")?;
+    }
+    Ok(())
+}
+
 fn show_mesh(to: &mut dyn Write, mesh: &MeshSums) -> io::Result<()> {
     let MeshSums {
         edges,
@@ -244,6 +267,25 @@ mod tests {
         assert!(
             row.contains("9.2 s") && row.contains("1.25 x best"),
             "{row}"
+        );
+    }
+
+    #[test]
+    fn partners_stand_next_to_the_other_fields() {
+        let details = OverlayDetails {
+            view: view(),
+            partners: vec![PartnerLine::new("12D3other".to_owned(), 3 << 20, 0)],
+        };
+
+        let mut expected = serde_json::to_value(view()).unwrap();
+        expected["partners"] =
+            serde_json::json!([{"peer": "12D3other", "received": 3 << 20, "sent": 0}]);
+        assert_eq!(serde_json::to_value(&details).unwrap(), expected);
+
+        let shown = rendered(|to| show_partners(to, &details.partners));
+        assert_eq!(
+            shown,
+            "  partner    12D3other  3.0 MiB received, 0 B sent\n"
         );
     }
 

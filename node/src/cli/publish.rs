@@ -3,10 +3,16 @@
 //! Input leaves as soon as it is read, and the last frame is marked as the end of the stream. If
 //! that frame has left before the input ends, an empty frame marks the end instead. In a complete
 //! application, every sink that is still joined has all frames at the exit, or the command warns.
+//!
+//! Without `--lines`, a regular file is declared to the node with its length, so that receivers
+//! fetch it from each other at their own pace. Other input is declared once it fills a batch.
 
 mod batch;
 pub(super) mod credentials;
+mod file;
 mod input;
+mod outgoing;
+mod report;
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
@@ -14,23 +20,26 @@ use clap::Args;
 use opus_config::units;
 use opus_ipc::{
     Code,
-    client::{CallError, Client, SendTotals, Sender},
-    message::{As, AttachParams, Attached, MemberEvent, MemberState, MembersParams},
+    client::{Batch, CallError, Client, SendTotals, Sender},
+    message::{
+        As, AttachParams, Attached, MemberEvent, MemberState, MembersParams, crowd::CROWD_FEATURE,
+    },
     wire::{MESSAGE_MAX, PAYLOAD_MAX},
 };
 use opus_model::Class;
 use serde_json::json;
-use tokio::time::{Instant, timeout};
-
-use self::{
-    credentials::Credentials,
-    input::{Input, Source},
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
 };
+
+use self::{credentials::Credentials, input::Source, outgoing::Outgoing, report::SendReport};
 use super::{
     args::Global,
     connect::{has_many_senders, spec_of},
     exit::{Exit, Failure},
     output::{Output, duration, warn},
+    progress::ProgressStyle,
     session::SessionArgs,
     slowed,
 };
@@ -75,6 +84,7 @@ pub(super) async fn publish(
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let source = Source::open(args.file.as_deref()).await?;
+    let style = ProgressStyle::detect(output.is_json() || source.is_terminal());
     let client = args.session.connect(global, RETRY_TIMEOUT).await?;
     client.set_patience(args.session.duration());
     let credentials = &args.credentials;
@@ -82,7 +92,7 @@ pub(super) async fn publish(
     params.standby = args.standby;
     let has_more = client.has_feature("more");
     let line_bytes_max = if has_more { MESSAGE_MAX } else { PAYLOAD_MAX };
-    let read = || Input::read(source, args.lines.then_some(line_bytes_max));
+    let read = || Outgoing::read(source, args.lines.then_some(line_bytes_max));
     let (sender, mut input) = if args.standby {
         let mut input = read();
         (stand_by(&client, params, &mut input).await?, input)
@@ -96,20 +106,20 @@ pub(super) async fn publish(
         ..Summary::default()
     };
     if let Some(mut sender) = sender {
-        // Nothing slows down a timed source, and batches of short lines would overflow the queues
-        // on their way. One call for each line paces them.
-        let spec = spec_of(&client, &sender.attached().app).await;
-        input.is_paced = args.lines && spec.is_none_or(|spec| spec.class() != Class::Complete);
+        prepare(&client, &mut sender, &mut input, args).await;
         summary.sinks = wait_for_sinks(&client, &mut sender, args).await?;
         let started = Instant::now();
+        summary.app.clone_from(&sender.attached().app);
+        let (files, reports) = watch::channel(Vec::new());
+        let report = SendReport::new(reports, style, input.bytes());
         tokio::select! {
-            sent = send_all(&client, &mut sender, &mut input, args) => sent?,
+            sent = send_all(&client, &mut sender, &mut input, report, args) => sent?,
+            never = report::poll(&client, &summary.app, &files), if !args.lines => match never {},
             never = slowed::report(&client, slowed::SENDING, &mut summary.limited_by) => {
                 match never {}
             }
         }
         summary.ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        summary.app.clone_from(&sender.attached().app);
         summary.totals = sender.totals();
         sender.detach().await;
     }
@@ -119,20 +129,36 @@ pub(super) async fn publish(
              to wait longer, raise patience_ms in the spec's [delivery]",
         );
     }
-    summary.skipped = input.skipped;
+    summary.skipped = input.skipped();
     summary.print(output)?;
-    Ok(if input.skipped > 0 {
+    Ok(if summary.skipped > 0 {
         Exit::Failed
     } else {
         Exit::Done
     })
 }
 
+/// Adapts the batches to the application, and declares a file.
+async fn prepare(client: &Client, sender: &mut Sender, input: &mut Outgoing, args: &PublishArgs) {
+    let spec = spec_of(client, &sender.attached().app).await;
+    let is_complete = spec.is_some_and(|spec| spec.class() == Class::Complete);
+
+    match input {
+        Outgoing::File(file) => {
+            file.has_full_frames = is_complete && client.has_feature(CROWD_FEATURE);
+            sender.begin_file(Some(file.bytes()));
+        }
+        // Nothing slows down a timed source, and batches of short lines would overflow the queues
+        // on their way. One call for each line paces them.
+        Outgoing::Stream(input) => input.is_paced = args.lines && !is_complete,
+    }
+}
+
 /// Waits until this program is the source. `None`: the input has ended first.
 async fn stand_by(
     client: &Client,
     params: AttachParams,
-    input: &mut Input,
+    input: &mut Outgoing,
 ) -> Result<Option<Sender>, Failure> {
     let attach = client.retry_for(&params.app, || {
         Sender::attach(client.clone(), params.clone(), 0)
@@ -151,18 +177,25 @@ async fn stand_by(
 async fn send_all(
     client: &Client,
     sender: &mut Sender,
-    input: &mut Input,
+    input: &mut Outgoing,
+    mut report: SendReport,
     args: &PublishArgs,
 ) -> Result<(), Failure> {
-    let mut is_read = false;
-    while !is_read || !sender.is_settled() {
-        let has_room = !is_read && sender.has_room();
+    while !input.is_read() || !sender.is_settled() {
+        let has_room = !input.is_read() && sender.has_room();
         let mut step = tokio::select! {
             biased;
+            () = report.due() => {
+                report.update(sender);
+                Ok(())
+            }
             step = sender.progress() => step,
             batch = input.next(), if has_room => {
                 let batch = batch?;
-                is_read = batch.is_last();
+                // Input that outruns its reader is bulk, unlike a live feed.
+                if !args.lines && batch.bytes() == Batch::BYTES_MAX {
+                    sender.begin_file(None);
+                }
                 sender.send(batch).await
             }
         };
@@ -180,14 +213,19 @@ async fn send_all(
                 }
                 attached => attached?,
             }
-            step = resume(client, sender, args).await;
+            step = resume(client, sender, input, args).await;
         }
     }
     Ok(())
 }
 
 /// Continues on a new attachment.
-async fn resume(client: &Client, sender: &mut Sender, args: &PublishArgs) -> Result<(), CallError> {
+async fn resume(
+    client: &Client,
+    sender: &mut Sender,
+    input: &mut Outgoing,
+    args: &PublishArgs,
+) -> Result<(), CallError> {
     let mut count = 0;
     let rejoined = count_sinks(client, sender.attached(), args.sinks, &mut count);
     let limit = REJOIN_TIMEOUT.min(Duration::from_secs(args.wait));
@@ -200,8 +238,7 @@ async fn resume(client: &Client, sender: &mut Sender, args: &PublishArgs) -> Res
     if !sender.is_settled() {
         warn("attached again; unconfirmed frames are resent and may arrive twice");
     }
-    sender.resend().await?;
-    Ok(())
+    input.resend(sender).await
 }
 
 /// Waits for the requested number of sinks. Returns how many have joined.

@@ -7,10 +7,17 @@
 //! complete application or when writing to a file. However the command ends, it first writes all
 //! frames that it has received.
 
+mod download;
 mod sys;
 mod writer;
 
-use std::{convert::Infallible, path::PathBuf, pin::pin, time::Duration};
+use std::{
+    convert::Infallible,
+    io::{self, IsTerminal},
+    path::PathBuf,
+    pin::pin,
+    time::Duration,
+};
 
 use clap::Args;
 use opus_config::units;
@@ -24,12 +31,13 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use self::writer::Writer;
+use self::{download::FileDownload, writer::Writer};
 use super::{
     args::Global,
     executor::{Signal, Signals, run_to_end},
     exit::{Exit, Failure},
     output::{Output, duration, print_error},
+    progress::ProgressStyle,
     publish::credentials::Credentials,
     session::SessionArgs,
 };
@@ -96,7 +104,25 @@ pub(super) fn subscribe(
             signal = signals.next() => return exit_after(signal, args),
         };
         let started = Instant::now();
-        let stopped_by = receive(&client, &mut receiver, &writer, &mut signals, args).await;
+        let shares_terminal = args.out.is_none() && io::stdout().is_terminal();
+        let style = ProgressStyle::detect(output.is_json() || shares_terminal);
+        let mut download = FileDownload::new(client.clone(), receiver.app(), args.flow, style);
+        let stopped_by = receive(
+            &client,
+            &mut receiver,
+            &writer,
+            &mut download,
+            &mut signals,
+            args,
+        )
+        .await;
+
+        // The node forgets a file some time after its end, and the sync of a large one is slow.
+        let mut verified = Ok(());
+        if args.needs_whole_stream() && receiver.counts().ended && receiver.counts().gaps == 0 {
+            verified = download.verify(receiver.counts()).await;
+        }
+
         let is_stopping = matches!(stopped_by, Ok(Some(_)));
         writer.finish(is_stopping, &mut signals).await?;
         let stopped_by = stopped_by?;
@@ -106,9 +132,12 @@ pub(super) fn subscribe(
         {
             print_error(&warning.to_string());
         }
+        if let Err(failure) = &verified {
+            print_error(&failure.to_string());
+        }
         let ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         print_summary(receiver.app(), receiver.counts(), ms, args, output)?;
-        if is_damaged(&receiver, args) {
+        if verified.is_err() || is_damaged(&receiver, args) {
             return Ok(Exit::Failed);
         }
         stopped_by.map_or(Ok(Exit::Done), |signal| exit_after(signal, args))
@@ -135,18 +164,21 @@ async fn receive(
     client: &Client,
     receiver: &mut Receiver,
     writer: &Writer,
+    download: &mut FileDownload,
     signals: &mut Signals,
     args: &SubscribeArgs,
 ) -> Result<Option<Signal>, Failure> {
     if args.count == Some(0) {
         return Ok(None);
     }
-    let (activity, mut activities) = watch::channel(());
+    let (activity, mut activities) = watch::channel(Counts::default());
     let mut receiving = pin!(write_all(receiver, writer, &activity, args));
+    let is_file = args.needs_whole_stream();
     let signal = tokio::select! {
         done = &mut receiving => return done.map(|()| None).map_err(Failure::from),
         () = writer.failed() => return Ok(None),
         never = explain_silence(client, activity.subscribe()) => match never {},
+        never = download.follow(activity.subscribe()), if is_file => match never {},
         signal = signals.next() => signal,
     };
     let quiet = async { while timeout(QUIET, activities.changed()).await.is_ok() {} };
@@ -163,7 +195,7 @@ async fn receive(
 async fn write_all(
     receiver: &mut Receiver,
     writer: &Writer,
-    activity: &watch::Sender<()>,
+    activity: &watch::Sender<Counts>,
     args: &SubscribeArgs,
 ) -> Result<(), CallError> {
     loop {
@@ -183,8 +215,8 @@ async fn write_all(
         if arrival.message.is_some() || arrival.is_end {
             writer.write(arrival.message.map(|it| it.data)).await;
         }
-        activity.send_replace(());
         let counts = receiver.counts();
+        activity.send_replace(*counts);
         let is_counted = args.count.is_some_and(|count| counts.frames >= count);
         if is_counted || counts.ended && !args.follow {
             return Ok(());
@@ -194,7 +226,7 @@ async fn write_all(
 
 /// While nothing arrives, reports once if the node cannot join an overlay.
 #[expect(clippy::infinite_loop, reason = "the result type says so")]
-async fn explain_silence(client: &Client, mut activities: watch::Receiver<()>) -> Infallible {
+async fn explain_silence(client: &Client, mut activities: watch::Receiver<Counts>) -> Infallible {
     let mut is_reported = false;
     loop {
         sleep(SILENCE).await;

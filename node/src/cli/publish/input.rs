@@ -6,7 +6,7 @@
 use std::{
     collections::VecDeque,
     fs::File,
-    io::{self, Read},
+    io::{self, IsTerminal, Read},
     path::Path,
     time::Duration,
 };
@@ -17,7 +17,10 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::batch::{Chunk, LineSplitter};
+use super::{
+    batch::{Chunk, LineSplitter},
+    file::{FileExtent, FileInput},
+};
 use crate::{
     cli::{exit::Failure, output::print_error},
     sys::{Errno, stdio},
@@ -57,6 +60,19 @@ impl Source {
             let name = path.unwrap_or("standard input".as_ref()).display();
             Failure::failed(format!("cannot open {name}: {error}"))
         })
+    }
+
+    /// The input as a file of known length, or else itself.
+    pub(super) fn into_file(self) -> Result<FileInput, Self> {
+        match FileExtent::of(&self.file) {
+            Some(extent) => Ok(FileInput::new(self.file, extent)),
+            None => Err(self),
+        }
+    }
+
+    /// Whether a person types the input.
+    pub(super) fn is_terminal(&self) -> bool {
+        self.file.is_terminal()
     }
 
     fn new(file: File) -> io::Result<Self> {
@@ -142,6 +158,8 @@ pub(super) struct Input {
     is_regular: bool,
     /// Whether each batch has a single frame.
     pub(super) is_paced: bool,
+    /// Whether the last batch was returned.
+    pub(super) is_read: bool,
     /// Number of lines that were too long.
     pub(super) skipped: u64,
 }
@@ -158,6 +176,7 @@ impl Input {
             line_bytes_max,
             is_regular,
             is_paced: false,
+            is_read: false,
             skipped: 0,
         }
     }
@@ -168,6 +187,7 @@ impl Input {
             let front = self.batches.front_mut().filter(|_| self.is_paced);
             let first = front.and_then(Batch::split_first);
             if let Some(batch) = first.or_else(|| self.batches.pop_front()) {
+                self.is_read = batch.is_last();
                 return Ok(batch);
             }
             self.receive().await?;

@@ -194,5 +194,13 @@ fn probe(path: &Path) -> io::Result<bool> {
 }
 
 fn unwritable(name: &str, error: &io::Error) -> Failure {
-    Failure::failed(format!("cannot write {name}: {error}"))
+    let failure = Failure::failed(format!("cannot write {name}: {error}"));
+    if matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    ) {
+        failure.help("the output is incomplete; free some disk space, and receive it again")
+    } else {
+        failure
+    }
 }

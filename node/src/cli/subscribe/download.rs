@@ -1,0 +1,146 @@
+//! Follows the file that `subscribe` receives: shows its progress, and checks its length.
+
+use std::convert::Infallible;
+
+use opus_ipc::{
+    client::{Client, Counts},
+    message::crowd::FileLine,
+};
+use tokio::{sync::watch, time::sleep};
+
+use crate::cli::{
+    exit::Failure,
+    progress::{self, ProgressMeter, ProgressStyle, SAMPLE_INTERVAL, TransferSample},
+};
+
+/// Samples between two reports while nothing has arrived, since that wait may last for days.
+const IDLE_SAMPLES: u32 = 4;
+
+/// What the node has reported about the file.
+#[derive(Debug)]
+pub(super) struct FileDownload {
+    client: Client,
+    app: String,
+    flow: u8,
+    style: ProgressStyle,
+    /// The latest file with a length that began within the received frames.
+    declared: Option<FileLine>,
+}
+
+impl FileDownload {
+    pub(super) fn new(client: Client, app: &str, flow: u8, style: ProgressStyle) -> Self {
+        Self {
+            client,
+            app: app.to_owned(),
+            flow,
+            style,
+            declared: None,
+        }
+    }
+
+    /// Shows the progress until it is dropped.
+    #[expect(clippy::infinite_loop, reason = "the result type says so")]
+    pub(super) async fn follow(&mut self, counts: watch::Receiver<Counts>) -> Infallible {
+        let mut meter = ProgressMeter::new(self.style);
+        loop {
+            let is_idle = counts.borrow().frames == 0;
+            sleep(SAMPLE_INTERVAL * if is_idle { IDLE_SAMPLES } else { 1 }).await;
+
+            let files = progress::files(&self.client, &self.app, self.flow).await;
+            let counts = *counts.borrow();
+            self.note(&files, &counts);
+
+            // Pieces arrive in any order, so the node may have much before the first frame.
+            let coming = files
+                .iter()
+                .find(|file| counts.frames == 0 && is_arriving(file));
+            let file = self.declared.as_ref().or(coming);
+            let done = counts.bytes.max(file.map_or(0, |file| file.fetched));
+            if done > 0 {
+                meter.update(TransferSample {
+                    done,
+                    total: file.and_then(|file| file.bytes),
+                    sent: None,
+                });
+            }
+        }
+    }
+
+    /// Call it at the end of the stream. Errors: the output is not the file that was declared.
+    pub(super) async fn verify(&mut self, counts: &Counts) -> Result<(), Failure> {
+        let files = progress::files(&self.client, &self.app, self.flow).await;
+        self.note(&files, counts);
+
+        self.declared.map_or(Ok(()), |file| compare(&file, counts))
+    }
+
+    fn note(&mut self, files: &[FileLine], counts: &Counts) {
+        let received = files.iter().filter(|file| begins_within(file, counts));
+        let latest = received.max_by_key(|file| file.first).copied();
+        self.declared = latest.or(self.declared);
+    }
+}
+
+fn is_arriving(file: &FileLine) -> bool {
+    file.bytes.is_some_and(|bytes| file.fetched < bytes)
+}
+
+fn begins_within(file: &FileLine, counts: &Counts) -> bool {
+    let frames = counts.first.zip(counts.latest);
+    file.bytes.is_some() && frames.is_some_and(|(first, last)| (first..=last).contains(&file.first))
+}
+
+/// A source that stops early may still mark an end, and its successor continues its numbers.
+/// Neither leaves a gap.
+fn compare(file: &FileLine, counts: &Counts) -> Result<(), Failure> {
+    let (received, length) = (counts.bytes, file.bytes.unwrap_or_default());
+    let message = if counts.first != Some(file.first) {
+        "the source broke off and began again, so the output has parts of two transfers".to_owned()
+    } else if received != length {
+        format!("the file has {length} bytes, but the stream ended after {received}")
+    } else {
+        return Ok(());
+    };
+
+    Err(Failure::failed(message).help("send it again"))
+}
+
+#[cfg(test)]
+mod tests {
+    use opus_core::NodeId;
+
+    use super::*;
+
+    fn file(first: u64, bytes: Option<u64>) -> FileLine {
+        let mut file = FileLine::new(NodeId([1; 32]), 0, first);
+        file.bytes = bytes;
+        file
+    }
+
+    /// The frames 10 to 20, with 500 bytes.
+    fn counts() -> Counts {
+        let mut counts = Counts::default();
+        (counts.first, counts.latest, counts.bytes) = (Some(10), Some(20), 500);
+        counts
+    }
+
+    #[test]
+    fn only_the_whole_declared_file_succeeds() {
+        assert!(compare(&file(10, Some(500)), &counts()).is_ok());
+        for other in [
+            file(10, Some(501)),
+            file(10, Some(499)),
+            file(15, Some(500)),
+        ] {
+            assert!(compare(&other, &counts()).is_err(), "{other:?}");
+        }
+    }
+
+    #[test]
+    fn files_of_other_streams_are_ignored() {
+        assert!(begins_within(&file(10, Some(1)), &counts()));
+        for other in [file(9, Some(1)), file(21, Some(1)), file(15, None)] {
+            assert!(!begins_within(&other, &counts()), "{other:?}");
+        }
+    }
+}
