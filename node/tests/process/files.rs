@@ -1,6 +1,8 @@
 //! Sends a file across three nodes, over TCP and QUIC. It arrives exactly once and in order, even
 //! if the middle node is killed during the transfer.
 
+mod members;
+
 use std::{
     fs::{self, File},
     io::{Read, Write},
