@@ -2,6 +2,7 @@
 
 mod deals;
 mod downloads;
+mod listed;
 mod messages;
 mod partners;
 mod shedding;

@@ -44,6 +44,9 @@ pub(crate) struct CrowdFlow {
     pub(crate) news: Vec<u64>,
     /// The size of each piece by number, if the driver knows them beforehand.
     pub(crate) sizes: Vec<u32>,
+    /// At the source of a listed flow: granted pieces, and when they are offered again. Bounded
+    /// by the held pieces.
+    pub(crate) withheld: BTreeMap<u64, Time>,
     usual_bytes: usize,
     /// Of a stream: the held pieces.
     pub(crate) live: BTreeMap<u64, StoredPiece>,
@@ -67,6 +70,7 @@ impl CrowdFlow {
             urgent: BTreeSet::new(),
             news: Vec::new(),
             sizes: Vec::new(),
+            withheld: BTreeMap::new(),
             usual_bytes: PIECE_BYTES,
             live: BTreeMap::new(),
             dealer: None,
@@ -101,6 +105,11 @@ impl CrowdFlow {
         if self.urgent.len() < URGENT_MAX && self.lacks(number) {
             self.urgent.insert(number);
         }
+    }
+
+    /// Whether the driver has stated the sizes of all pieces.
+    pub(crate) const fn is_listed(&self) -> bool {
+        !self.sizes.is_empty()
     }
 
     pub(crate) fn lacks(&self, number: u64) -> bool {

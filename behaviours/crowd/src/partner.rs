@@ -187,6 +187,11 @@ impl Supply {
         self.failures < 1.0
     }
 
+    /// Whether it has refused a request since its last piece.
+    pub(crate) const fn is_refusing(&self) -> bool {
+        self.refusals > 0
+    }
+
     pub(crate) fn has_failed(&self) -> bool {
         self.failures >= FAILURES_MAX
     }

@@ -30,6 +30,8 @@ pub(crate) struct Choice<'a> {
     pub(crate) offers: &'a PieceSet,
     /// The offers of the other reliable partners.
     pub(crate) others: &'a [&'a PieceSet],
+    /// Pieces in any of these sets are left to other partners.
+    pub(crate) spared: &'a [&'a PieceSet],
     /// Pieces that this partner still owes, although they are overdue.
     pub(crate) overdue: &'a [u64],
 }
@@ -37,7 +39,9 @@ pub(crate) struct Choice<'a> {
 impl Choice<'_> {
     /// Returns the next piece to request. Without `is_ordered`, old pieces have no advantage.
     pub(crate) fn pick(&self, is_ordered: bool, rng: &mut Rng) -> Option<u64> {
-        let is_open = |&number: &u64| self.offers.contains(number) && self.is_free(number);
+        let is_open = |&number: &u64| {
+            self.offered(number / 64) >> (number % 64) & 1 == 1 && self.is_free(number)
+        };
         if let Some(urgent) = self.flow.urgent.iter().copied().find(is_open) {
             return Some(urgent);
         }
@@ -66,7 +70,7 @@ impl Choice<'_> {
     fn by_rarity(&self, indices: impl Iterator<Item = u64>) -> [Vec<u64>; DEGREES] {
         let missing = indices.filter_map(|index| {
             let lacking = mask(index, &self.range) & !self.flow.held.word(index);
-            let bits = self.offers.word(index) & lacking;
+            let bits = self.offered(index) & lacking;
             (bits != 0).then_some((index, bits))
         });
 
@@ -85,6 +89,12 @@ impl Choice<'_> {
             }
         }
         degrees
+    }
+
+    /// The pieces of word `index` that may be requested from this partner.
+    fn offered(&self, index: u64) -> u64 {
+        let spared = self.spared.iter();
+        spared.fold(self.offers.word(index), |bits, set| bits & !set.word(index))
     }
 
     /// For each count, the pieces of word `index` that at least so many other partners offer.
@@ -118,6 +128,7 @@ mod tests {
             range: flow.wanted.clone(),
             offers: &offers.iter().copied().collect(),
             others: &[&other.iter().copied().collect()],
+            spared: &[],
             overdue: &[3],
         };
         choice.pick(true, &mut Seed::new(1).rng())

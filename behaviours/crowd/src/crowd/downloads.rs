@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use opus_core::{NodeId, Time};
 
-use super::{Crowd, set_earliest};
+use super::{Crowd, listed::spared_offers, set_earliest};
 use crate::{
     command::{PieceId, StoredPiece},
     partner::{Partner, Request, push_number},
@@ -67,6 +67,10 @@ impl Crowd {
     }
 
     pub(super) fn on_refusal(&mut self, now: Time, from: NodeId, piece: PieceId) {
+        if self.on_withheld(from, piece) {
+            return;
+        }
+
         let partner = self.partners.get_mut(&from);
         let refused = partner.and_then(|partner| partner.supply.on_refusal(now, self.bulk, piece));
         if let Some(request) = refused {
@@ -77,7 +81,10 @@ impl Crowd {
 
     /// Fills the partners' windows, always that of the fastest one next.
     pub(super) fn request(&mut self, now: Time) {
-        let tags = self.flows.iter().filter(|(_, flow)| flow.source != self.me);
+        let tags = self
+            .flows
+            .iter()
+            .filter(|(_, flow)| flow.source != self.me || flow.is_listed());
         for flow in tags.map(|(&tag, _)| tag).collect::<Vec<_>>() {
             let mut open = self.suppliers(now, flow);
             while let Some((index, &(_, peer))) = open.iter().enumerate().min_by_key(|(_, at)| at.0)
@@ -206,6 +213,7 @@ impl Crowd {
             range: flow.searched(self.bulk, offers),
             offers,
             others: &others.collect::<Vec<&PieceSet>>(),
+            spared: &spared_offers(&self.partners, tag, flow, peer),
             overdue: &overdue
                 .map(|request| request.piece.number)
                 .collect::<Vec<_>>(),
