@@ -52,7 +52,7 @@ impl Holding {
     pub(crate) fn new(ctx: &mut SpreadCtx, app: OverlayId, terms: HostingTerms) -> Self {
         let mut holding = Self {
             app,
-            transfer: PieceTransfer::new(ctx.now, app, terms.manifest, terms.origin),
+            transfer: PieceTransfer::new(ctx, app, terms.manifest, terms.origin),
             table: None,
             keeps_copy: terms.has_content,
             copies_peak: 0,
@@ -117,7 +117,7 @@ impl Holding {
             manifest, origin, ..
         } = self.terms;
         if old.manifest != manifest || old.origin != origin {
-            self.transfer = PieceTransfer::new(ctx.now, self.app, manifest, origin);
+            self.transfer = PieceTransfer::new(ctx, self.app, manifest, origin);
         }
         if old.manifest != manifest || old_root != self.root() || old.epoch != self.terms.epoch {
             self.restart_reports(ctx);

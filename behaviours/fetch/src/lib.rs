@@ -3,8 +3,9 @@
 //! Each node that holds an application is a replica of its service, so one of them is the root.
 //! Willing nodes learn of spec and root as all nodes do, and report to the root. It chooses as
 //! many of them as the spec wants copies, and remembers the others as *spares*. Its reply, the
-//! *roster*, lists all holders. They request the pieces that they lack from each other, and verify
-//! each one. The *origin*, where the owner has deployed, also collects the replicas' output.
+//! *roster*, lists all holders. They request the pieces that they lack from each other, as an
+//! [`opus_crowd::Crowd`] decides, and verify each one. The *origin*, where the owner has deployed,
+//! also collects the replicas' output.
 //!
 //! The machine, [`Spread`], keeps no content. The node's store reads and writes the pieces, which a
 //! [`manifest`] lists. [`CopyProgress`], [`CopyRoom`] and [`ReleaseChoice`] make the decisions

@@ -67,7 +67,7 @@ impl Spread {
             }
             Command::Inventory(app, pieces) => {
                 let holding = self.apps.get_mut(&app)?;
-                holding.transfer.set_inventory(ctx.now, pieces);
+                holding.transfer.set_inventory(ctx, &pieces);
                 holding.poll(ctx);
             }
             Command::Written(piece) => {

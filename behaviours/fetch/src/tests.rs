@@ -1,17 +1,20 @@
 //! Nodes with stores in memory, in virtual time. Node 0 is the origin.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use opus_core::{
     Contact, NodeId, Offence, OverlayId, Seed, Time,
-    testing::{Net, node, test_seed},
+    testing::{LinkFault, Net, node, test_seed},
 };
 use rand::{RngExt as _, seq::IndexedRandom as _};
 
 use crate::{
     Command, Digest, Event, HolderDuty, HolderState, HostingTerms, Message, PART_BYTES, Spread,
-    manifest::Piece,
+    manifest::{PIECE_BYTES, Piece},
     wire::{Subject, TransferStep},
 };
 
@@ -26,6 +29,11 @@ struct Volunteers {
     /// The sender of each piece.
     senders: Vec<NodeId>,
     liar: Option<NodeId>,
+    /// Offers its pieces, but refuses each request.
+    refuser: Option<NodeId>,
+    /// Whether the stores drop the pieces that they should write.
+    is_disk_stuck: bool,
+    content: Vec<Bytes>,
 }
 
 /// Every eighth piece ends with a whole part.
@@ -61,7 +69,38 @@ impl Volunteers {
             holders: BTreeSet::new(),
             senders: Vec::new(),
             liar: None,
+            refuser: None,
+            is_disk_stuck: false,
+            content: (0..PIECES).map(piece).collect(),
         }
+    }
+
+    /// An origin and `copies` holders of full pieces, each with an uplink of `bytes_per_s`.
+    fn with_uplinks(copies: u32, pieces: u8, bytes_per_s: u64) -> Self {
+        let mut all = Self::new(copies + 1, copies as usize);
+        let full_piece = |number| vec![number; PIECE_BYTES].into();
+        all.content = (0..pieces).map(full_piece).collect();
+
+        // The busy links of a sender share its rate equally.
+        let mut links: BTreeMap<NodeId, BTreeMap<NodeId, Time>> = BTreeMap::new();
+        all.net.set_fault(move |now, from, to, message| {
+            let Subject::Transfer(_, TransferStep::Part(_, _, part)) = &message.1 else {
+                return LinkFault::Deliver;
+            };
+
+            let free_at = links.entry(from).or_default();
+            free_at.retain(|_, at| *at > now);
+            let start = *free_at.entry(to).or_insert(now);
+            let shared_bytes = (part.len() * free_at.len()) as u64;
+            let end = start + Duration::from_micros(shared_bytes * 1_000_000 / bytes_per_s);
+            free_at.insert(to, end);
+            LinkFault::Late(end - now)
+        });
+        all
+    }
+
+    fn sent_by(&self, id: NodeId) -> usize {
+        self.senders.iter().filter(|&&sender| sender == id).count()
     }
 
     /// Returns the nodes besides the origin that have the whole content afterwards.
@@ -71,12 +110,16 @@ impl Volunteers {
             self.net.run_for(Duration::from_millis(50));
             for (_, id, event) in std::mem::take(&mut self.net.events) {
                 if let Event::Read(to, at, _) = event {
-                    let bytes = piece(at.number + usize::from(self.liar == Some(id)));
+                    let number = at.number + usize::from(self.liar == Some(id));
+                    let bytes = self.content[number % self.content.len()].clone();
+                    let bytes = (self.refuser != Some(id)).then_some(bytes);
                     self.senders.push(id);
-                    self.net.command(id, Command::Send(to, at, Some(bytes)));
+                    self.net.command(id, Command::Send(to, at, bytes));
                 } else if let Event::Write(at, bytes) = event {
-                    assert!(bytes == piece(at.number), "a wrong piece was stored");
-                    self.net.command(id, Command::Written(at));
+                    assert!(bytes == self.content[at.number], "a wrong piece was stored");
+                    if !self.is_disk_stuck {
+                        self.net.command(id, Command::Written(at));
+                    }
                 }
             }
         }
@@ -101,7 +144,8 @@ impl Volunteers {
         if self.net.machine(id).holding(APP).unwrap().duty() < HolderDuty::Spare
             && self.holders.insert(id)
         {
-            let pieces = (0..PIECES).map(|it| (Piece::of(&piece(it)), id == node(0)));
+            let pieces = self.content.iter();
+            let pieces = pieces.map(|bytes| (Piece::of(bytes), id == node(0)));
             self.net
                 .command(id, Command::Inventory(APP, pieces.collect()));
         }
@@ -128,6 +172,71 @@ fn eight_holders_get_all_while_the_origin_sends_it_once() {
             .unwrap()
             .is_relieved(all.net.now())
     );
+}
+
+#[test]
+fn holders_fill_the_line_of_the_origin_with_one_copy() {
+    // One copy takes 42 s.
+    let mut all = Volunteers::with_uplinks(4, 40, 250_000);
+    assert_eq!(all.run(55).len(), 4);
+    assert!(all.sent_by(node(0)) <= 44, "{}", all.sent_by(node(0)));
+}
+
+#[test]
+fn pieces_that_outlive_their_requests_are_sent_once() {
+    // One piece takes 22 s.
+    let mut all = Volunteers::with_uplinks(1, 8, 12_000);
+    assert_eq!(all.run(185).len(), 1);
+    assert_eq!(all.sent_by(node(0)), 8);
+}
+
+#[test]
+fn requests_to_a_fast_holder_fit_its_queue() {
+    let mut all = Volunteers::with_uplinks(1, 60, 100_000_000);
+    let (mut open, peak) = (0, std::rc::Rc::new(std::cell::Cell::new(0)));
+    let seen = std::rc::Rc::clone(&peak);
+    all.net.lose_if(move |_, _, _, message| {
+        if let Subject::Transfer(_, step) = &message.1 {
+            open += usize::from(matches!(step, TransferStep::Get(_)));
+            open -= usize::from(matches!(step, TransferStep::Part(_, PIECE_BYTES, _)));
+        }
+        seen.set(open.max(seen.get()));
+        false
+    });
+
+    assert_eq!(all.run(5).len(), 1);
+    assert_eq!(peak.get() * PIECE_BYTES, crate::WINDOW_BYTES_MAX);
+}
+
+#[test]
+fn origin_supplies_what_a_holder_offers_but_refuses() {
+    let mut all = Volunteers::new(3, 2);
+    all.refuser = Some(node(1));
+    assert_eq!(all.run(15).len(), 2);
+}
+
+#[test]
+fn origin_repairs_a_damaged_piece_from_a_holder() {
+    let mut all = Volunteers::new(2, 1);
+    all.run(5);
+    all.net
+        .command(node(0), Command::Need(APP, Digest::of(&piece(9))));
+    assert!(!all.is_whole(node(0)));
+
+    all.run(2);
+    assert!(all.is_whole(node(0)));
+    assert_eq!(all.sent_by(node(1)), 1);
+}
+
+#[test]
+fn unconfirmed_writes_stop_requests_and_are_repeated() {
+    let mut all = Volunteers::new(2, 1);
+    all.is_disk_stuck = true;
+    assert_eq!(all.run(10), []);
+    assert!(all.senders.len() < PIECES / 2);
+
+    all.is_disk_stuck = false;
+    assert_eq!(all.run(30).len(), 1);
 }
 
 #[test]

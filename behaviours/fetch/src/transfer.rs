@@ -1,7 +1,11 @@
-//! The transfer of one release: the source of each piece, and the pieces to offer.
+//! The transfer of one release: translates between a [`Crowd`] and the wire, verifies pieces, and
+//! passes them to the disk.
 //!
-//! The origin's line is usually the weakest. It therefore withholds each piece that it has just
-//! sent, and nodes request from it only pieces that no other source offers.
+//! The crowd decides which piece to request from which holder, and which pieces to offer. The
+//! release is its one listed flow, with the origin as the source. The wire has no partnerships, so
+//! each reachable holder of the roster counts as a neighbour that has greeted this node.
+
+mod link;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,9 +13,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use opus_core::{Contact, NodeId, Offence, Output, OverlayId, Time};
+use opus_core::{Contact, NodeId, Offence, Output, OverlayId, Seed, Time};
+use opus_crowd::{Announcement, Bulk, Crowd, FlowNote, PieceId, Standing, Step, StoredPiece};
 use rand::RngExt as _;
 
+use self::link::{HolderLink, PartResult};
 use crate::{
     Digest,
     command::{Event, PieceRef},
@@ -20,171 +26,130 @@ use crate::{
     wire::{PART_BYTES, Subject, TransferStep},
 };
 
-/// Maximum bytes requested from one source. At a round trip of 100 ms, this gives 80 Mbit/s.
+/// Maximum bytes requested from one holder, whose queue drops parts beyond twice as many. At a
+/// round trip of 100 ms, this gives 80 Mbit/s.
 pub const WINDOW_BYTES_MAX: usize = 4 * PIECE_BYTES;
-/// A smaller piece counts with this size, which limits the number of requests.
+/// A smaller piece counts with this size, which limits the number of messages in that queue.
 const REQUEST_BYTES_MIN: usize = 8 << 10;
-/// A source's window grows while its pieces take less than this time.
-const PROMPT: Duration = Duration::from_secs(1);
-/// After this time, another source may be asked for the same piece.
-const OVERDUE: Duration = Duration::from_secs(8);
-/// A source that sends nothing for this time loses its requests.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// The origin withholds a piece for this time, in which its receiver gets and offers it.
-const WITHHELD: Duration = Duration::from_secs(5);
 /// Time between two lists of offers for each piece in them, which limits them to 4 kB/s.
 const ASK_INTERVAL_PER_PIECE: Duration = Duration::from_micros(30);
 /// The same for each holder, which limits a node to eight lists a second.
 const ASK_INTERVAL_PER_HOLDER: Duration = Duration::from_millis(125);
-/// Maximum bytes that wait for the disk. Overflow: no further requests.
+/// Maximum bytes that wait for the disk. Overflow: requests stay unsent.
 const UNWRITTEN_BYTES_MAX: usize = 2 * WINDOW_BYTES_MAX;
-/// Maximum number of sources, of urgent pieces, and of remembered liars. Overflow: ignored.
-const SET_MAX: usize = 32;
+/// A piece that the store has not confirmed in this time is missing again.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Maximum number of links, and of remembered liars. Overflow: ignored.
+const PEERS_MAX: usize = 32;
+/// The tag of the crowd's only flow.
+const FLOW: u64 = 0;
 
 #[derive(Debug)]
 pub(crate) struct PieceTransfer {
     app: OverlayId,
     manifest: Digest,
     origin: NodeId,
-    /// Each piece, and whether it is on disk. The size of the index is 0 until it has arrived.
-    pieces: Vec<(Piece, bool)>,
+    crowd: Crowd,
+    /// The size of the index is 0 until it has arrived.
+    pieces: Vec<Piece>,
     pub(crate) missing: usize,
     pub(crate) bytes: u64,
     pub(crate) last_progress: Time,
-    sources: BTreeMap<NodeId, PieceSource>,
+    /// The crowd's partners. Empty while no piece is missing.
+    links: BTreeMap<NodeId, HolderLink>,
     liars: BTreeSet<NodeId>,
-    urgent: BTreeSet<usize>,
-    /// Verified pieces on their way to the disk, and their times of arrival.
-    unwritten: BTreeMap<usize, Time>,
-    /// At the origin: recently requested pieces, and when.
-    withheld: BTreeMap<usize, Time>,
+    unwritten: BTreeMap<usize, UnwrittenPiece>,
 }
 
-#[derive(Debug, Default)]
-struct PieceSource {
-    offers: Bytes,
-    /// The numbers that have not been examined since the last offers, modulo the number of pieces.
-    unseen: std::ops::Range<usize>,
-    /// The time and the received bytes of each request.
-    requests: BTreeMap<usize, (Time, Vec<u8>)>,
-    window_bytes: usize,
-    next_ask: Time,
-    /// When it last sent a part or had nothing to send.
-    last_part: Time,
-    /// Whether its last request was refused or took too long. Its offers then spare the origin
-    /// nothing.
-    is_failing: bool,
+/// A verified piece on its way to the disk. The crowd learns of it once it can be served.
+#[derive(Debug)]
+struct UnwrittenPiece {
+    from: NodeId,
+    arrived: Time,
 }
 
 impl PieceTransfer {
-    pub(crate) const fn new(now: Time, app: OverlayId, manifest: Digest, origin: NodeId) -> Self {
+    pub(crate) fn new(
+        ctx: &mut SpreadCtx,
+        app: OverlayId,
+        manifest: Digest,
+        origin: NodeId,
+    ) -> Self {
+        let rng = Seed::new(ctx.rng.random()).rng();
         Self {
             app,
             manifest,
             origin,
+            crowd: Crowd::new(ctx.now, ctx.me.id, Bulk::File, rng),
             pieces: Vec::new(),
             missing: 0,
             bytes: 0,
-            last_progress: now,
-            sources: BTreeMap::new(),
+            last_progress: ctx.now,
+            links: BTreeMap::new(),
             liars: BTreeSet::new(),
-            urgent: BTreeSet::new(),
             unwritten: BTreeMap::new(),
-            withheld: BTreeMap::new(),
         }
     }
 
-    pub(crate) fn set_inventory(&mut self, now: Time, pieces: Vec<(Piece, bool)>) {
+    /// Restarts the transfer with these pieces, each with whether it is on disk.
+    pub(crate) fn set_inventory(&mut self, ctx: &mut SpreadCtx, inventory: &[(Piece, bool)]) {
         *self = Self {
-            missing: pieces.iter().filter(|it| !it.1).count(),
-            bytes: pieces
-                .iter()
-                .filter(|it| it.1)
-                .map(|it| it.0.bytes as u64)
-                .sum(),
-            pieces,
+            pieces: inventory.iter().map(|&(piece, _)| piece).collect(),
+            missing: inventory.len(),
             liars: std::mem::take(&mut self.liars),
-            ..Self::new(now, self.app, self.manifest, self.origin)
+            ..Self::new(ctx, self.app, self.manifest, self.origin)
         };
-    }
 
-    /// Asks the other holders for their offers, while pieces are missing.
-    pub(crate) fn poll(&mut self, ctx: &mut SpreadCtx, holders: &[&Contact]) {
-        let now = ctx.now;
-        self.withheld.retain(|_, at| now - *at < WITHHELD);
-        self.unwritten.retain(|_, at| now - *at < SILENCE_MAX);
-        if self.missing == 0 {
-            self.last_progress = now;
-            return self.sources.clear();
-        }
-        self.sources.retain(|node, source| {
-            source.expire(now);
-            let is_listed = holders.iter().any(|it| it.id == *node);
-            ctx.connected.contains(node) && (is_listed || !source.requests.is_empty())
-        });
-        let interval = ASK_INTERVAL_PER_PIECE * u32::try_from(self.pieces.len()).unwrap_or(0);
-        let interval =
-            interval + ASK_INTERVAL_PER_HOLDER * u32::try_from(holders.len()).unwrap_or(0);
-        for holder in holders {
-            let has_room = self.sources.len() < SET_MAX || self.sources.contains_key(&holder.id);
-            if has_room && !self.liars.contains(&holder.id) && ctx.reach(holder) {
-                let source = self.sources.entry(holder.id).or_default();
-                if source.next_ask <= now {
-                    source.next_ask = now + interval;
-                    self.send(ctx, holder.id, TransferStep::Ask);
-                }
+        let size_of = |piece: &Piece| u32::try_from(piece.bytes).unwrap_or(u32::MAX);
+        let sizes = self.pieces.iter().map(size_of).collect();
+        self.crowd.open_flow(ctx.now, FLOW, self.origin);
+        self.crowd.set_sizes(FLOW, sizes);
+        self.crowd.want(ctx.now, FLOW, 0..inventory.len() as u64);
+
+        for (number, &(_, is_stored)) in inventory.iter().enumerate() {
+            if is_stored {
+                self.on_stored(ctx.now, None, number);
             }
         }
+    }
+
+    /// Fires the crowd's timers, and asks the other holders for their offers while pieces are
+    /// missing.
+    pub(crate) fn poll(&mut self, ctx: &mut SpreadCtx, holders: &[&Contact]) {
+        self.expire(ctx.now);
+
+        let is_needless = |&(peer, link): &(&NodeId, &HolderLink)| {
+            let is_listed = holders.iter().any(|holder| holder.id == *peer);
+            self.missing == 0
+                || !ctx.connected.contains(peer)
+                || (!is_listed && link.sent.is_empty())
+        };
+        let needless = self.links.iter().filter(is_needless);
+        for peer in needless.map(|(&peer, _)| peer).collect::<Vec<_>>() {
+            self.close_link(ctx.now, peer);
+        }
+
+        if self.missing == 0 {
+            self.last_progress = ctx.now;
+        } else {
+            self.ask(ctx, holders);
+        }
+
+        self.crowd.handle_timeout(ctx.now);
+        self.drain(ctx);
     }
 
     pub(crate) fn on_step(&mut self, ctx: &mut SpreadCtx, from: NodeId, step: TransferStep) {
-        match (step, self.sources.get_mut(&from)) {
-            (TransferStep::Ask, _) => {
-                let mut offers = vec![0_u8; self.pieces.len().div_ceil(8)];
-                for number in (0..self.pieces.len()).filter(|&it| self.is_offered(it)) {
-                    offers[number / 8] |= 1 << (number % 8);
-                }
-                self.send(ctx, from, TransferStep::Offers(offers.into()));
+        match step {
+            TransferStep::Ask => self.on_ask(ctx, from),
+            TransferStep::Get(number) => self.on_get(ctx, from, number),
+            TransferStep::Offers(bitmap) => self.on_offers(ctx.now, from, &bitmap),
+            TransferStep::Lacks(number) => self.on_lacks(ctx.now, from, number),
+            TransferStep::Part(number, offset, part) => {
+                self.on_part(ctx, from, number, offset, &part);
             }
-            (TransferStep::Get(number), _) => {
-                if !self.is_offered(number) || !ctx.admit_receiver(from) {
-                    return self.send(ctx, from, TransferStep::Lacks(number));
-                }
-                if ctx.me.id == self.origin {
-                    self.withheld.insert(number, ctx.now);
-                }
-                ctx.emit(Event::Read(
-                    from,
-                    self.piece_ref(number),
-                    self.pieces[number].0.digest,
-                ));
-            }
-            (TransferStep::Offers(offers), Some(source)) => {
-                // Nodes begin at different pieces, so that each has something to pass on.
-                let first = ctx.rng.random_range(0..=self.pieces.len());
-                source.offers = offers;
-                source.unseen = first..first + self.pieces.len();
-                self.request(ctx, from);
-            }
-            (TransferStep::Lacks(number), Some(source)) => {
-                source.requests.remove(&number);
-                source.is_failing = true;
-                // The origin has sent this piece to another node, but may have further ones.
-                if from == self.origin && self.urgent.is_empty() {
-                    self.request(ctx, from);
-                }
-            }
-            (TransferStep::Part(number, offset, part), Some(source)) => {
-                let piece = source.on_part(ctx.now, number, offset, &part);
-                if part.len() == PART_BYTES {
-                    self.last_progress = ctx.now;
-                }
-                if let Some(piece) = piece {
-                    self.on_piece(ctx, from, number, piece);
-                }
-            }
-            (_, None) => {}
         }
+        self.drain(ctx);
     }
 
     pub(crate) fn send_piece(
@@ -204,108 +169,236 @@ impl PieceTransfer {
     }
 
     pub(crate) fn on_written(&mut self, ctx: &mut SpreadCtx, number: usize) {
-        self.unwritten.remove(&number);
-        self.urgent.remove(&number);
-        if let Some((piece, is_stored @ false)) = self.pieces.get_mut(number) {
-            *is_stored = true;
-            self.missing -= 1;
-            self.bytes += piece.bytes as u64;
-            self.last_progress = ctx.now;
+        let from = self.unwritten.remove(&number).map(|piece| piece.from);
+        if self.crowd.lacks(piece_id(number)) {
+            self.on_stored(ctx.now, from, number);
         }
-        self.request_from_all(ctx);
+        self.drain(ctx);
     }
 
+    /// Fetches a missing or damaged piece before all others.
     pub(crate) fn need(&mut self, ctx: &mut SpreadCtx, digest: Digest) {
-        let Some(number) = self.pieces.iter().position(|it| it.0.digest == digest) else {
+        let Some(number) = self.pieces.iter().position(|piece| piece.digest == digest) else {
             return;
         };
-        if let (piece, is_stored @ true) = &mut self.pieces[number] {
-            *is_stored = false;
+
+        let id = piece_id(number);
+        if !self.crowd.lacks(id) {
+            self.crowd.forget(FLOW, &(id.number..id.number + 1));
             self.missing += 1;
-            self.bytes -= piece.bytes as u64;
+            self.bytes -= self.pieces[number].bytes as u64;
         }
-        if self.urgent.len() < SET_MAX {
-            self.urgent.insert(number);
+        self.crowd.hasten(ctx.now, id);
+        self.drain(ctx);
+    }
+
+    fn on_stored(&mut self, now: Time, from: Option<NodeId>, number: usize) {
+        let piece = StoredPiece {
+            id: piece_id(number),
+            bytes: self.pieces[number].bytes,
+            published: now,
+        };
+        self.crowd.on_piece(now, from, piece);
+
+        self.missing -= 1;
+        self.bytes += piece.bytes as u64;
+        self.last_progress = now;
+    }
+
+    /// Reports the pieces that a link or the disk has lost.
+    fn expire(&mut self, now: Time) {
+        for (&peer, link) in &mut self.links {
+            for number in link.take_lost(now) {
+                self.crowd.on_useless(now, peer, piece_id(number));
+            }
         }
-        self.request_from_all(ctx);
+
+        self.unwritten.retain(|&number, piece| {
+            let is_lost = now - piece.arrived >= WRITE_TIMEOUT;
+            if is_lost {
+                self.crowd.on_useless(now, piece.from, piece_id(number));
+            }
+            !is_lost
+        });
+    }
+
+    fn ask(&mut self, ctx: &mut SpreadCtx, holders: &[&Contact]) {
+        let interval = ASK_INTERVAL_PER_PIECE * u32::try_from(self.pieces.len()).unwrap_or(0)
+            + ASK_INTERVAL_PER_HOLDER * u32::try_from(holders.len()).unwrap_or(0);
+
+        for holder in holders {
+            let has_room = self.links.len() < PEERS_MAX || self.links.contains_key(&holder.id);
+            if has_room && !self.liars.contains(&holder.id) && ctx.reach(holder) {
+                let link = self.open_link(ctx.now, holder.id);
+                if link.next_ask <= ctx.now {
+                    link.next_ask = ctx.now + interval;
+                    self.send(ctx, holder.id, TransferStep::Ask);
+                }
+            }
+        }
+    }
+
+    fn open_link(&mut self, now: Time, peer: NodeId) -> &mut HolderLink {
+        if !self.links.contains_key(&peer) {
+            let neighbours = self.links.keys().copied().chain([peer]);
+            self.crowd.set_neighbours(now, neighbours);
+
+            let greeting = Step::Greeting {
+                age: Duration::ZERO,
+                is_reply: true,
+            };
+            self.tell_crowd(now, peer, greeting, FlowNote::default());
+        }
+        self.links.entry(peer).or_default()
+    }
+
+    fn close_link(&mut self, now: Time, peer: NodeId) {
+        self.links.remove(&peer);
+        self.crowd.set_neighbours(now, self.links.keys().copied());
+        self.crowd.on_disconnected(now, peer);
+    }
+
+    fn on_ask(&mut self, ctx: &mut SpreadCtx, from: NodeId) {
+        let offers = self.crowd.grantable(ctx.now, FLOW);
+        let mut bitmap = vec![0_u8; self.pieces.len().div_ceil(8)];
+        for number in (0..self.pieces.len()).filter(|&number| offers.contains(number as u64)) {
+            bitmap[number / 8] |= 1 << (number % 8);
+        }
+        self.send(ctx, from, TransferStep::Offers(bitmap.into()));
+    }
+
+    fn on_get(&mut self, ctx: &mut SpreadCtx, from: NodeId, number: usize) {
+        if number < self.pieces.len()
+            && ctx.admit_receiver(from)
+            && self.crowd.grant(ctx.now, piece_id(number))
+        {
+            let digest = self.pieces[number].digest;
+            ctx.emit(Event::Read(from, self.piece_ref(number), digest));
+        } else {
+            self.send(ctx, from, TransferStep::Lacks(number));
+        }
+    }
+
+    fn on_offers(&mut self, now: Time, from: NodeId, bitmap: &[u8]) {
+        if !self.links.contains_key(&from) {
+            return;
+        }
+
+        let numbers = 0..self.pieces.len().min(8 * bitmap.len());
+        let offered = numbers.filter(|number| bitmap[number / 8] & (1 << (number % 8)) != 0);
+        let announcement = Announcement {
+            offers: offered.map(|number| number as u64).collect(),
+            wanted: 0..0,
+        };
+        let note = FlowNote {
+            announcement: Some(announcement),
+            ..FlowNote::default()
+        };
+        self.tell_crowd(now, from, Step::Continuing, note);
+    }
+
+    fn on_lacks(&mut self, now: Time, from: NodeId, number: usize) {
+        let link = self.links.get_mut(&from);
+        if link.and_then(|link| link.sent.remove(&number)).is_some() {
+            let note = FlowNote {
+                refusals: vec![number as u64],
+                ..FlowNote::default()
+            };
+            self.tell_crowd(now, from, Step::Continuing, note);
+        }
+    }
+
+    fn on_part(
+        &mut self,
+        ctx: &mut SpreadCtx,
+        from: NodeId,
+        number: usize,
+        offset: usize,
+        part: &[u8],
+    ) {
+        let Some(link) = self.links.get_mut(&from) else {
+            return;
+        };
+
+        match link.on_part(ctx.now, number, offset, part) {
+            PartResult::Unrequested => {}
+            PartResult::Incomplete => self.last_progress = ctx.now,
+            PartResult::Gap => self.crowd.on_useless(ctx.now, from, piece_id(number)),
+            PartResult::Piece(bytes) => self.on_piece(ctx, from, number, bytes),
+        }
     }
 
     fn on_piece(&mut self, ctx: &mut SpreadCtx, from: NodeId, number: usize, bytes: Vec<u8>) {
-        let (piece, is_stored) = self.pieces[number];
-        if Digest::of(&bytes) != piece.digest {
+        let piece = self.pieces[number];
+        let is_forged = Digest::of(&bytes) != piece.digest;
+        if is_forged {
             ctx.outputs
                 .push_back(Output::Penalise(from, Offence::Forged));
-        } else if number == 0 || bytes.len() == piece.bytes {
-            if !is_stored && self.unwritten.insert(number, ctx.now).is_none() {
-                ctx.emit(Event::Write(self.piece_ref(number), bytes.into()));
-            }
-            return self.request(ctx, from);
         }
+
         // A wrong size is the manifest's fault, but would exceed the room on disk.
-        self.sources.remove(&from);
-        if self.liars.len() < SET_MAX {
-            self.liars.insert(from);
+        if is_forged || (number != 0 && bytes.len() != piece.bytes) {
+            self.close_link(ctx.now, from);
+            if self.liars.len() < PEERS_MAX {
+                self.liars.insert(from);
+            }
+        } else if self.crowd.lacks(piece_id(number)) && !self.unwritten.contains_key(&number) {
+            let arrived = ctx.now;
+            self.unwritten
+                .insert(number, UnwrittenPiece { from, arrived });
+            ctx.emit(Event::Write(self.piece_ref(number), bytes.into()));
         }
     }
 
-    fn request_from_all(&mut self, ctx: &mut SpreadCtx) {
-        for node in self.sources.keys().copied().collect::<Vec<_>>() {
-            self.request(ctx, node);
-        }
-    }
-
-    /// Fills the window of a source.
-    fn request(&mut self, ctx: &mut SpreadCtx, node: NodeId) {
-        let Some(mut source) = self.sources.remove(&node) else {
-            return;
+    /// Passes `note` to the crowd as a message from `peer`.
+    fn tell_crowd(&mut self, now: Time, peer: NodeId, step: Step, note: FlowNote) {
+        let message = opus_crowd::Message {
+            serial: 0,
+            step,
+            standing: Standing {
+                serves: true,
+                ..Standing::default()
+            },
+            notes: vec![FlowNote { flow: FLOW, ..note }],
         };
-        let mut requested = self.cost(source.requests.keys());
-        let is_disk_ready = self.cost(self.unwritten.keys()) < UNWRITTEN_BYTES_MAX;
-        let mut urgent = self.urgent.iter().copied();
-        while is_disk_ready && requested < source.window_bytes.max(PIECE_BYTES) {
-            let Some(next) = urgent.next().or_else(|| source.unseen.next()) else {
-                break;
-            };
-            let number = next % self.pieces.len();
-            let is_new = source.has(number) && !source.requests.contains_key(&number);
-            if is_new && self.is_wanted(ctx.now, node, number) {
-                if source.requests.is_empty() {
-                    source.last_part = ctx.now;
+        self.crowd.on_message(now, peer, false, message);
+    }
+
+    /// Takes the crowd's requests, and sends those for which there is room.
+    fn drain(&mut self, ctx: &mut SpreadCtx) {
+        // The roster settles the connections, and holders ask for announcements.
+        while let Some(output) = self.crowd.poll_output() {
+            if let opus_crowd::Output::Message(peer) = output
+                && let Some(message) = self.crowd.poll_message(ctx.now, peer)
+                && let Some(link) = self.links.get_mut(&peer)
+            {
+                for number in message.notes.into_iter().flat_map(|note| note.requests) {
+                    link.queue(usize::try_from(number).expect("only listed pieces are wanted"));
                 }
-                source.requests.insert(number, (ctx.now, Vec::new()));
-                requested += self.cost([&number]);
-                self.send(ctx, node, TransferStep::Get(number));
             }
         }
-        self.sources.insert(node, source);
+
+        if cost(&self.pieces, self.unwritten.keys()) < UNWRITTEN_BYTES_MAX {
+            for peer in self.links.keys().copied().collect::<Vec<_>>() {
+                self.send_requests(ctx, peer);
+            }
+        }
     }
 
-    fn is_wanted(&self, now: Time, from: NodeId, number: usize) -> bool {
-        let patience = if self.urgent.contains(&number) {
-            PROMPT
-        } else {
-            OVERDUE
-        };
-        !self.pieces[number].1
-            && !self.unwritten.contains_key(&number)
-            && !self.sources.values().any(|other| {
-                other
-                    .requests
-                    .get(&number)
-                    .is_some_and(|it| now - it.0 < patience)
-                    || from == self.origin && other.has(number) && !other.is_failing
-            })
-    }
-
-    fn is_offered(&self, number: usize) -> bool {
-        self.pieces.get(number).is_some_and(|it| it.1) && !self.withheld.contains_key(&number)
-    }
-
-    fn cost<'a>(&self, numbers: impl IntoIterator<Item = &'a usize>) -> usize {
-        numbers
-            .into_iter()
-            .map(|&it| self.pieces[it].0.bytes.max(REQUEST_BYTES_MIN))
-            .sum()
+    fn send_requests(&mut self, ctx: &mut SpreadCtx, peer: NodeId) {
+        let link = self.links.get_mut(&peer).expect("the caller has listed it");
+        while !link.unsent.is_empty()
+            && cost(&self.pieces, link.sent.keys()) < WINDOW_BYTES_MAX
+            && let Some(number) = link.unsent.pop_front()
+        {
+            let is_on_its_way =
+                link.sent.contains_key(&number) || self.unwritten.contains_key(&number);
+            if self.crowd.lacks(piece_id(number)) && !is_on_its_way {
+                link.on_sent(ctx.now, number);
+                let get = Subject::Transfer(self.manifest, TransferStep::Get(number));
+                ctx.send(peer, self.app, get);
+            }
+        }
     }
 
     const fn piece_ref(&self, number: usize) -> PieceRef {
@@ -321,46 +414,16 @@ impl PieceTransfer {
     }
 }
 
-impl PieceSource {
-    fn has(&self, number: usize) -> bool {
-        self.offers
-            .get(number / 8)
-            .is_some_and(|byte| byte & (1 << (number % 8)) != 0)
+const fn piece_id(number: usize) -> PieceId {
+    PieceId {
+        flow: FLOW,
+        number: number as u64,
     }
+}
 
-    fn expire(&mut self, now: Time) {
-        self.is_failing |= self.requests.values().any(|it| now - it.0 > OVERDUE);
-        if !self.requests.is_empty() && now - self.last_part > SILENCE_MAX {
-            // The pause lets the other sources take its pieces.
-            *self = Self {
-                next_ask: now + PROMPT,
-                is_failing: true,
-                ..Self::default()
-            };
-        }
-    }
-
-    /// Adds a part to its request, and returns the piece after the last one.
-    fn on_part(&mut self, now: Time, number: usize, offset: usize, part: &[u8]) -> Option<Vec<u8>> {
-        let (requested, mut bytes) = self.requests.remove(&number)?;
-        // A part was lost. The piece is requested again after the next offers.
-        if offset != bytes.len() {
-            self.is_failing = true;
-            return None;
-        }
-        self.last_part = now;
-        bytes.extend_from_slice(part);
-        if part.len() == PART_BYTES && bytes.len() <= PIECE_BYTES {
-            self.requests.insert(number, (requested, bytes));
-            return None;
-        }
-        let step = bytes.len().max(REQUEST_BYTES_MIN);
-        self.is_failing = now - requested > OVERDUE;
-        self.window_bytes = if now - requested < PROMPT {
-            (self.window_bytes + step).min(WINDOW_BYTES_MAX)
-        } else {
-            self.window_bytes.saturating_sub(step)
-        };
-        Some(bytes)
-    }
+/// The room that the pieces with these `numbers` take in a queue, bytes.
+fn cost<'a>(pieces: &[Piece], numbers: impl Iterator<Item = &'a usize>) -> usize {
+    numbers
+        .map(|&number| pieces[number].bytes.max(REQUEST_BYTES_MIN))
+        .sum()
 }
