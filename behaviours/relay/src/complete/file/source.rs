@@ -23,9 +23,6 @@ impl Complete {
         else {
             return;
         };
-        if self.sent_file().is_some() {
-            return;
-        }
 
         self.replace_file(ctx, SharedFile::new(ctx.now, first, bytes));
         self.reserve_spool(ctx);
