@@ -23,6 +23,9 @@ use crate::{
     sink::LocalSink,
 };
 
+/// A released child gets a top for this many acknowledged pieces: a quarter of its window.
+const TOP_EVERY_PIECES: u64 = 32;
+
 /// Maximum ticks between digests to an unresponsive parent: 6 s.
 const BACKOFF_TICKS_MAX: u32 = 30;
 
@@ -65,11 +68,15 @@ impl Complete {
         }
         let link = &mut self.links[index];
         let is_first = link.sync != SyncState::Confirmed;
+        let before = link.ack;
         link.on_digest(ctx, &self.ring, digest, hop_received);
+        // A released child frees its ring only on a top, and drops the frames that do not fit.
+        let must_evict = !link.pulls && link.ack / TOP_EVERY_PIECES > before / TOP_EVERY_PIECES;
         // The child needs a top unless the ring can serve its position directly.
         let (position, floor) = (digest.position, link.window.floor);
         if position.is_none_or(|at| self.ring.available_from(at.max(floor)) != at)
             || (is_first && self.file.is_some())
+            || (must_evict && self.has_pieces())
         {
             self.queue_top(ctx, index);
         }
