@@ -143,7 +143,10 @@ mod used_sequences;
 pub use opus_crowd::{Candidate, CrowdStatus, PartnerStatus};
 
 pub use crate::{
-    bulk::{disk::{DiskJob, DiskResult, MemoryDisk}, partners::MESSAGE_SEQ as CROWD_MESSAGE_SEQ},
+    bulk::{
+        disk::{DiskJob, DiskResult, MemoryDisk},
+        partners::MESSAGE_SEQ as CROWD_MESSAGE_SEQ,
+    },
     command::{Command, CrowdCommand, Delivery, Event, FrameResult, Notice},
     complete::file::FileStatus,
     config::{BufferConfig, CompleteConfig, Config, SinkConfig, TimedConfig},

@@ -2,6 +2,7 @@
 //! duplication. Local sinks consume their deliveries immediately.
 
 pub(crate) mod commands;
+pub(crate) mod crowd;
 pub(crate) mod plans;
 pub(crate) mod programs;
 
@@ -19,7 +20,10 @@ use opus_relay::{
 };
 use rand::RngExt;
 
-use self::commands::{edges, open, root, sink};
+use self::{
+    commands::{edges, open, root, sink},
+    crowd::{Tamper, TestDisk},
+};
 
 pub(crate) const OVERLAY: OverlayId = OverlayId(77);
 pub(crate) const KEY: [u8; 32] = [3; 32];
@@ -72,6 +76,9 @@ pub(crate) struct Node {
     pub(crate) stuck: Vec<u32>,
     /// The result of each received frame.
     pub(crate) verdicts: Vec<FrameResult>,
+    pub(crate) disk: TestDisk,
+    /// Whether it acts as a release without crowds.
+    pub(crate) is_released: bool,
 }
 
 pub(crate) struct Net {
@@ -90,6 +97,8 @@ pub(crate) struct Net {
     pub(crate) rate: Option<u64>,
     /// Delay added to every timer.
     pub(crate) lag: Duration,
+    /// Sees each piece on its way.
+    pub(crate) tamper: Option<Tamper>,
     config: Config,
     class: Class,
     queue: BTreeMap<(Time, u64), Ev>,
@@ -155,6 +164,7 @@ impl Net {
             unread: BTreeSet::new(),
             rate: None,
             lag: Duration::ZERO,
+            tamper: None,
             config,
             class,
             queue: BTreeMap::new(),
@@ -177,6 +187,8 @@ impl Net {
                 events: Vec::new(),
                 stuck: Vec::new(),
                 verdicts: Vec::new(),
+                disk: TestDisk::default(),
+                is_released: false,
             });
         }
         net
@@ -360,6 +372,9 @@ impl Net {
         if !whole || !self.nodes[to].forward.is_up(id(from)) {
             return;
         }
+        let Some(frame) = self.alter(from, to, frame) else {
+            return;
+        };
         let verdict = self.nodes[to].forward.on_frame(self.now, id(from), frame);
         self.nodes[to].verdicts.push(verdict);
         self.drain(to);
@@ -371,8 +386,9 @@ impl Net {
             return;
         }
         loop {
-            let mut progress = false;
+            let mut progress = self.run_disk(at);
             while let Some(event) = self.nodes[at].forward.poll_event() {
+                self.serve_crowd(at, &event);
                 self.nodes[at].events.push(event);
             }
             while let Some(delivery) = self.nodes[at].forward.poll_deliver() {
