@@ -386,3 +386,6 @@ fn has_echo(
     };
     others.filter(|(_, partner)| partner.offers(piece)).count() >= quorum
 }
+
+#[cfg(test)]
+mod tests;

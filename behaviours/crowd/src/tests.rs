@@ -1,1 +1,255 @@
-//! Tests of whole crowds.
+//! What the members of a whole crowd experience. Rates are in pieces per second: 40 are 21 Mbit/s.
+
+mod net;
+
+use std::time::Duration;
+
+use opus_core::Time;
+
+use self::net::{Conduct, Member, Net, PIECE_BYTES, SOURCE, id};
+use crate::{Bulk, PartnerStatus};
+
+const STREAM: Bulk = Bulk::Stream {
+    deadline: Duration::from_secs(4),
+};
+const FILE_PIECES: usize = 300;
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Publishes a file, and returns the time until the `awaited` members have it.
+fn spread_file(net: &mut Net, awaited: &[usize]) -> Duration {
+    let began = net.now;
+    net.start();
+    net.publish(FILE_PIECES);
+
+    for &member in awaited {
+        while net.members[member].received.len() < FILE_PIECES {
+            let (waited, pieces) = (net.now - began, net.members[member].received.len());
+            assert!(waited < 120 * SECOND, "member {member} has {pieces} pieces");
+            net.run_for(SECOND / 10);
+        }
+    }
+    net.now - began
+}
+
+/// Publishes a burst of `rate` pieces in each of `seconds`.
+fn stream(net: &mut Net, rate: usize, seconds: u32) {
+    for _ in 0..seconds {
+        net.publish(rate);
+        net.run_for(SECOND);
+    }
+}
+
+fn start_stream(net: &mut Net) {
+    net.start();
+    net.run_for(3 * SECOND);
+}
+
+/// The fraction of the pieces that have reached `member` in time.
+fn delivered(net: &Net, member: usize) -> f64 {
+    net.members[member].received.len() as f64 / net.published.len() as f64
+}
+
+fn receivers(net: &Net, conduct: Conduct) -> Vec<usize> {
+    let has_conduct = |&member: &usize| net.members[member].conduct == conduct;
+    (1..net.members.len()).filter(has_conduct).collect()
+}
+
+/// Gives every tenth member the `conduct`.
+fn corrupt(net: &mut Net, conduct: Conduct) {
+    for member in net.members.iter_mut().skip(5).step_by(10) {
+        member.conduct = conduct;
+    }
+}
+
+/// The partners of `member` that are free to drop it, as `member` lists them.
+fn victims(net: &Net, member: usize) -> Vec<PartnerStatus> {
+    let kept: Vec<_> = net.neighbours(member).chain([SOURCE]).map(id).collect();
+    let mut partners = net.members[member].crowd.status().partners;
+    partners.retain(|partner| !kept.contains(&partner.peer));
+    partners
+}
+
+fn count_within(times: &[Time], start: Time, span: Duration) -> usize {
+    let is_within = |time: &&Time| (start..start + span).contains(time);
+    times.iter().filter(is_within).count()
+}
+
+#[test]
+#[ignore = "slow"]
+fn all_members_get_a_file_near_the_optimum() {
+    let mut net = Net::new(30, Bulk::File, 40);
+    let all = receivers(&net, Conduct::Honest);
+    let took = spread_file(&mut net, &all);
+
+    let optimum = SECOND.mul_f64(FILE_PIECES as f64 / 40.0);
+    assert!(took < optimum.mul_f64(1.6), "{took:?} for {optimum:?}");
+}
+
+#[test]
+fn file_reaches_a_crowd_of_any_small_size() {
+    for count in 2..6 {
+        let mut net = Net::new(count, Bulk::File, 40);
+        let all = receivers(&net, Conduct::Honest);
+        let took = spread_file(&mut net, &all);
+
+        assert!(took < 20 * SECOND, "{took:?} for {count} nodes");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_member_delays_no_other_one() {
+    let others: Vec<usize> = (2..20).collect();
+    let usual = spread_file(&mut Net::new(20, Bulk::File, 40), &others);
+
+    // A child of the source and a parent itself, so it stays a partner of both.
+    let mut net = Net::new(20, Bulk::File, 40);
+    net.members[1].up = 1;
+    net.members[1].down = 4;
+    let took = spread_file(&mut net, &others);
+    assert!(took < usual.mul_f64(1.3), "{took:?}, usually {usual:?}");
+
+    net.run_for(100 * SECOND);
+    assert_eq!(net.members[1].received.len(), FILE_PIECES);
+}
+
+#[test]
+#[ignore = "slow"]
+fn file_passes_members_that_never_deliver() {
+    for conduct in [Conduct::Withholds, Conduct::FakesEchoes] {
+        let mut net = Net::new(30, Bulk::File, 40);
+        corrupt(&mut net, conduct);
+        let honest = receivers(&net, Conduct::Honest);
+        let took = spread_file(&mut net, &honest);
+
+        assert!(took < 25 * SECOND, "{took:?} if some member {conduct:?}");
+    }
+}
+
+#[test]
+fn member_that_may_not_serve_sends_nothing() {
+    let mut net = Net::new(12, Bulk::File, 40);
+    net.members[1].crowd.set_serving(false);
+    let all = receivers(&net, Conduct::Honest);
+    spread_file(&mut net, &all);
+
+    assert_eq!(net.members[1].uploads, []);
+}
+
+#[test]
+#[ignore = "slow"]
+fn stream_reaches_all_members_and_sheds_none() {
+    let mut net = Net::new(30, STREAM, 40);
+    start_stream(&mut net);
+    stream(&mut net, 10, 10);
+    net.run_for(4 * SECOND);
+
+    for (index, member) in net.members.iter().enumerate().skip(1) {
+        assert_eq!(member.received.len(), 100, "member {index}");
+        assert_eq!(member.verdicts, [], "member {index}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn members_that_announce_but_never_deliver_are_dropped() {
+    let mut net = Net::new(30, STREAM, 40);
+    corrupt(&mut net, Conduct::Withholds);
+    start_stream(&mut net);
+    let honest = receivers(&net, Conduct::Honest);
+    let faulty = receivers(&net, Conduct::Withholds);
+    let before: Vec<_> = faulty.iter().map(|&member| victims(&net, member)).collect();
+
+    stream(&mut net, 10, 40);
+    net.run_for(4 * SECOND);
+
+    // A partner that is hardly ever asked again may stay, since it does no further harm.
+    for (&member, before) in faulty.iter().zip(before) {
+        let after = victims(&net, member);
+        let has_stayed = |old: &PartnerStatus| after.iter().any(|new| new.peer == old.peer);
+        assert!(
+            !before.iter().all(has_stayed),
+            "no partner dropped {member}"
+        );
+        for victim in after {
+            let withheld = victim.sent / PIECE_BYTES as u64;
+            assert!(withheld <= 8, "{victim:?} still asks {member}");
+        }
+    }
+    for member in honest {
+        let share = delivered(&net, member);
+        assert!(share >= 0.99, "member {member} has {share}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn source_stays_within_its_copies_despite_faked_echoes() {
+    let mut net = Net::new(30, STREAM, 40);
+    corrupt(&mut net, Conduct::FakesEchoes);
+    start_stream(&mut net);
+    stream(&mut net, 6, 90);
+    net.run_for(4 * SECOND);
+
+    let uploads = &net.members[SOURCE].uploads;
+    for &start in uploads {
+        let sent = count_within(uploads, start, 60 * SECOND);
+        assert!(100 * sent <= 115 * 6 * 60, "{sent} pieces from {start:?}");
+    }
+    for member in receivers(&net, Conduct::Honest) {
+        let share = delivered(&net, member);
+        assert!(share >= 0.99, "member {member} has {share}");
+    }
+}
+
+/// One member's second half of an overloaded stream.
+#[derive(Debug)]
+struct Overloaded {
+    delivered: f64,
+    is_told: bool,
+}
+
+/// Runs a stream to 30 members, whose uplinks can feed 21.
+fn overload() -> Vec<Overloaded> {
+    let mut net = Net::new(31, STREAM, 7);
+    net.members[SOURCE].up = 40;
+    start_stream(&mut net);
+    stream(&mut net, 10, 44);
+
+    // The last pieces are still on their way.
+    let counted = 200..400;
+    let outcome = |member: &Member| Overloaded {
+        delivered: member.received.range(counted.clone()).count() as f64 / 200.0,
+        is_told: member.verdicts.last() == Some(&true),
+    };
+    net.members[1..].iter().map(outcome).collect()
+}
+
+#[test]
+#[ignore = "slow"]
+fn overload_sheds_some_members_and_tells_them() {
+    let members = overload();
+
+    assert!(members.iter().any(|member| member.delivered >= 0.95));
+    assert!(members.iter().any(|member| member.is_told));
+    for member in members {
+        assert!(member.is_told || member.delivered > 0.5, "{member:?}");
+        assert!(!member.is_told || member.delivered < 1.0, "{member:?}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn partner_counts_stay_bounded_in_a_large_crowd() {
+    let mut net = Net::new(120, STREAM, 40);
+    start_stream(&mut net);
+    stream(&mut net, 1, 10);
+
+    for (index, member) in net.members.iter().enumerate() {
+        let accepted = if index == SOURCE { 48 } else { 24 };
+        let limit = accepted + net.neighbours(index).count();
+        let (most, last) = (member.partners_max, member.crowd.status().partners.len());
+        assert!(most <= limit, "member {index} had {most} partners");
+        assert!(last >= 8, "member {index} has {last} partners");
+    }
+}

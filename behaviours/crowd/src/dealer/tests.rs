@@ -1,0 +1,248 @@
+use super::*;
+use crate::{
+    kind::PIECE_BYTES,
+    wire::{Announcement, Standing},
+};
+
+const FLOW: u64 = 7;
+const STREAM: Bulk = Bulk::Stream {
+    deadline: Duration::from_secs(8),
+};
+
+/// A dealer whose partners all serve, and want every piece.
+struct Table {
+    now: Time,
+    bulk: Bulk,
+    dealer: Dealer,
+    partners: BTreeMap<NodeId, Partner>,
+}
+
+impl Table {
+    fn new(bulk: Bulk, partners: u32) -> Self {
+        let now = Time::from_secs(1);
+        let partner = |index| {
+            let mut partner = Partner::new(now, false);
+            partner.standing = Some(Standing {
+                serves: true,
+                ..Standing::default()
+            });
+            (NodeId::from_index(index), partner)
+        };
+
+        let mut table = Self {
+            now,
+            bulk,
+            dealer: Dealer::new(),
+            partners: (1..=partners).map(partner).collect(),
+        };
+        table.announce(&table.peers(), 0..0);
+        table
+    }
+
+    fn peers(&self) -> Vec<NodeId> {
+        self.partners.keys().copied().collect()
+    }
+
+    fn others(&self, peer: NodeId) -> Vec<NodeId> {
+        let mut others = self.peers();
+        others.retain(|&other| other != peer);
+        others
+    }
+
+    fn announce(&mut self, peers: &[NodeId], numbers: Range<u64>) {
+        for &peer in peers {
+            let announcement = Announcement {
+                offers: PieceSet::of_run(numbers.clone()),
+                wanted: 0..1_000,
+            };
+            let partner = self.partners.get_mut(&peer).unwrap();
+            partner.announcements.insert(FLOW, (0, announcement));
+            if self.bulk.is_file() {
+                self.dealer.confirm(self.now, FLOW, peer, partner);
+            }
+        }
+    }
+
+    /// Publishes one copy of piece `number`, and returns its receiver.
+    fn publish(&mut self, number: u64) -> Option<NodeId> {
+        self.dealer.publish(self.now, self.bulk, number, 1);
+        self.deal(number)
+    }
+
+    fn deal(&mut self, number: u64) -> Option<NodeId> {
+        let (now, dealer, piece) = (self.now, &mut self.dealer, PieceId { flow: FLOW, number });
+        let peer = if self.bulk.is_file() {
+            dealer.hand_for_file(now, piece, PIECE_BYTES, &self.partners, true)?
+        } else {
+            dealer.hand_for_stream(now, number, &self.partners)?
+        };
+
+        dealer.on_dealt(now, self.bulk, number, peer, PIECE_BYTES);
+        Some(peer)
+    }
+
+    /// Lets `ms` pass, and returns the pieces that are revealed.
+    fn review_after(&mut self, ms: u64) -> Vec<u64> {
+        self.now = self.now + Duration::from_millis(ms);
+        let (dealer, partners) = (&mut self.dealer, &self.partners);
+        dealer.review(self.now, self.bulk, FLOW, partners, |_| PIECE_BYTES)
+    }
+
+    fn offers(&self, number: u64, is_needy: bool) -> bool {
+        let mut offers = PieceSet::from_iter([number]);
+        self.dealer.hide(self.now, self.bulk, is_needy, &mut offers);
+        offers.contains(number)
+    }
+}
+
+#[test]
+fn deals_to_all_partners_in_turn() {
+    for bulk in [Bulk::File, STREAM] {
+        let mut table = Table::new(bulk, 5);
+        let hands: Vec<_> = (0..10).filter_map(|number| table.publish(number)).collect();
+
+        assert_eq!(BTreeSet::from_iter(&hands[..5]).len(), 5);
+        assert_eq!(hands[..5], hands[5..]);
+    }
+}
+
+#[test]
+fn copies_of_a_piece_go_to_different_partners() {
+    let mut table = Table::new(STREAM, 5);
+    table.dealer.publish(table.now, STREAM, 0, 3);
+    let hands: Vec<_> = std::iter::from_fn(|| table.deal(0)).take(9).collect();
+
+    assert_eq!((hands.len(), BTreeSet::from_iter(&hands).len()), (3, 3));
+}
+
+#[test]
+fn skips_a_partner_that_does_not_serve() {
+    for bulk in [Bulk::File, STREAM] {
+        let (mut table, leaf) = (Table::new(bulk, 4), NodeId::from_index(2));
+        table.partners.get_mut(&leaf).unwrap().standing = Some(Standing::default());
+
+        assert!((0..8).all(|number| table.publish(number).unwrap() != leaf));
+    }
+}
+
+#[test]
+fn stream_goes_to_one_member_if_none_serves() {
+    let mut table = Table::new(STREAM, 4);
+    for partner in table.partners.values_mut() {
+        partner.standing = Some(Standing::default());
+    }
+
+    let first = table.publish(0).unwrap();
+    assert!((1..8).all(|number| table.publish(number) == Some(first)));
+}
+
+#[test]
+fn piece_with_an_echo_is_dealt_once() {
+    for bulk in [Bulk::File, STREAM] {
+        let mut table = Table::new(bulk, 8);
+        table.publish(0);
+        table.announce(&table.peers(), 0..1);
+        table.review_after(100);
+        table.review_after(10_000);
+
+        assert_eq!(table.deal(0), None);
+        assert!(!table.dealer.is_busy());
+    }
+}
+
+#[test]
+fn receiver_and_one_accomplice_cannot_fake_an_echo() {
+    for (bulk, ms) in [(Bulk::File, 6_000), (STREAM, 2_000)] {
+        let mut table = Table::new(bulk, 8);
+        let first = table.publish(0).unwrap();
+        table.announce(&[first, table.others(first)[0]], 0..1);
+        table.review_after(100);
+        assert_eq!(table.deal(0), None);
+
+        table.review_after(ms);
+        assert!(table.deal(0).is_some_and(|second| second != first));
+    }
+}
+
+#[test]
+fn partner_without_an_echo_gets_no_further_piece() {
+    for (bulk, ms) in [(Bulk::File, 6_000), (STREAM, 2_000)] {
+        let mut table = Table::new(bulk, 5);
+        let silent = table.publish(0).unwrap();
+        table.review_after(ms);
+
+        assert!((1..9).all(|number| table.publish(number).unwrap() != silent));
+    }
+}
+
+#[test]
+fn piece_is_dealt_again_when_its_receiver_leaves() {
+    for bulk in [Bulk::File, STREAM] {
+        let mut table = Table::new(bulk, 5);
+        let gone = table.publish(0).unwrap();
+        table.partners.remove(&gone);
+        table.dealer.on_partner_gone(gone);
+        table.review_after(1);
+
+        assert!(table.deal(0).is_some());
+    }
+}
+
+#[test]
+fn stream_avoids_a_partner_with_late_echoes() {
+    let (mut table, slow) = (Table::new(STREAM, 6), NodeId::from_index(3));
+    let mut hands = Vec::new();
+    for number in 0..120 {
+        let hand = table.publish(number).unwrap();
+        table.now = table.now + Duration::from_millis(if hand == slow { 900 } else { 100 });
+        table.announce(&table.peers(), 0..number + 1);
+        table.review_after(0);
+        hands.push(hand);
+    }
+
+    assert!(!hands[60..].contains(&slow));
+}
+
+#[test]
+fn piece_of_a_stream_is_hidden_for_a_while() {
+    let mut table = Table::new(STREAM, 5);
+    table.publish(0);
+    table.announce(&table.peers(), 0..1);
+
+    assert_eq!(table.review_after(500), []);
+    assert!(!table.offers(0, false) && !table.offers(0, true));
+    assert_eq!(table.review_after(4_000), [0]);
+    assert!(table.offers(0, false));
+}
+
+#[test]
+fn only_needy_partners_see_a_file_piece_before_its_echo() {
+    let mut table = Table::new(Bulk::File, 5);
+    table.publish(0);
+    assert!(!table.offers(0, false) && table.offers(0, true));
+
+    table.announce(&table.peers(), 0..1);
+    assert_eq!(table.review_after(100), [0]);
+    assert!(table.offers(0, false));
+}
+
+#[test]
+fn file_waits_until_the_partner_announces_earlier_pieces() {
+    let mut table = Table::new(Bulk::File, 1);
+    let refused = (0..1_000).find(|&number| table.publish(number).is_none());
+    let refused = refused.expect("the window is limited");
+
+    table.announce(&table.peers(), 0..refused);
+    assert!(table.deal(refused).is_some());
+}
+
+#[test]
+fn forgotten_pieces_free_the_window_and_leave_no_work() {
+    let mut table = Table::new(Bulk::File, 1);
+    let dealt = (0..100).filter_map(|number| table.publish(number)).count();
+    table.dealer.forget(&(0..100));
+    assert!(table.dealer.undealt.is_empty() && !table.dealer.is_busy());
+
+    let again = (100..200).filter_map(|number| table.publish(number));
+    assert_eq!(again.count(), dealt);
+}
