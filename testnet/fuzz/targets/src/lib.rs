@@ -9,10 +9,10 @@
 //!
 //! - Codec targets ([`codec`], [`ipc`]) check that no input panics and that decoded values survive
 //!   a round trip.
-//! - Machine targets ([`dicast`], [`overlay`], [`probe`], [`relay`]) interpret the bytes as
-//!   commands, connection events, peer messages and time steps (`drive.rs`). After each input they
-//!   check the contract of [`opus_core::Machine`]. Sent messages must decode, and equal inputs must
-//!   give equal outputs.
+//! - Machine targets ([`crowd`], [`dicast`], [`overlay`], [`probe`], [`relay`]) interpret the bytes
+//!   as commands, connection events, peer messages and time steps (`drive.rs`). After each input
+//!   they check the contract of [`opus_core::Machine`]. Sent messages must decode, and equal inputs
+//!   must give equal outputs.
 //!
 //! Reads past the end of the input return zeros, so every input is valid and a shorter input is a
 //! simpler run.
@@ -25,6 +25,7 @@
 
 pub mod codec;
 pub mod corpus;
+pub mod crowd;
 pub mod dicast;
 mod drive;
 pub mod ipc;
@@ -44,6 +45,8 @@ pub const TARGETS: &[Target] = &[
     ("core_cbor", codec::core_cbor),
     ("core_datagram", codec::core_datagram),
     ("core_pack", codec::core_pack),
+    ("crowd_machine", crowd::machine),
+    ("crowd_wire", crowd::wire),
     ("dicast_machine", dicast::machine),
     ("dicast_wire", codec::message::<opus_dicast::Message>),
     (
@@ -65,7 +68,9 @@ pub const TARGETS: &[Target] = &[
     ("probe_machine", probe::machine),
     ("probe_wire", codec::probe_wire),
     ("relay_core", relay::core),
+    ("relay_file", relay::bulk::file),
     ("relay_header", codec::relay_header),
+    ("relay_stream", relay::bulk::stream),
     ("sample_payloads", codec::sample_payloads),
     ("site_spec", codec::site_spec),
     ("site_wire", codec::site_wire),

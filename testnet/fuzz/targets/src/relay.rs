@@ -10,12 +10,14 @@ use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, OverlayId, Time, pack::Few, testing::Draw};
 use opus_model::Class;
 use opus_relay::{
-    Behind, Command, Config, FLAG_COMPLETE, FlowId, Forward, FrameKind, HEADER_BYTES, Header,
-    InboundLink, Install, OutboundLink, Policy, PrimaryLink, SinkStart, flow_tag,
+    Behind, CROWD_MESSAGE_SEQ, Command, Config, FLAG_COMPLETE, FlowId, Forward, FrameKind,
+    HEADER_BYTES, Header, InboundLink, Install, OutboundLink, Policy, PrimaryLink, SinkStart,
+    flow_tag,
 };
 
 use crate::drive;
 
+pub mod bulk;
 mod signed;
 
 const OVERLAY: OverlayId = OverlayId(1);
@@ -217,7 +219,12 @@ impl CoreUnderTest {
 fn assert_whole_frames(mut out: &[u8]) {
     while let Some((length, rest)) = out.split_first_chunk::<4>() {
         let (frame, rest) = rest.split_at(u32::from_le_bytes(*length) as usize);
-        Header::read(frame).expect("a sent frame must have a valid header");
+        let header = Header::read(frame).expect("a sent frame must have a valid header");
+        if header.flow == 0 && header.seq == CROWD_MESSAGE_SEQ {
+            // The overlay's id precedes the message.
+            let message = &frame[HEADER_BYTES - 4 + 8..];
+            assert!(crate::crowd::wire(message), "partners would reject it");
+        }
         out = rest;
     }
 }

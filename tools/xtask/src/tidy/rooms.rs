@@ -146,7 +146,7 @@ pub(super) const ROOMS: &[Room] = &[
         "apps core demo dicast ipc lab market model net netns node optimum relay report runtime \
          samples sim site stack swarm transport text"),
     room("opus-fuzz-targets", "testnet/fuzz/targets", Kind::Plain,
-        "apps core dicast fetch ipc market model overlay probe relay samples site stack"),
+        "apps core crowd dicast fetch ipc market model overlay probe relay samples site stack"),
     room("opus-samples", "tools/samples", Kind::Plain, "apps core ipc text"),
     room("opus-live", "tools/live", Kind::Plain,
         "apps core features fuzz-targets harness ipc keys tls text http places"),
