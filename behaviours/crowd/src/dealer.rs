@@ -164,9 +164,7 @@ impl Dealer {
         let Some(&((is_best_resting, _), _)) = hands.first() else {
             // Nobody passes pieces on, so the same members must get them all.
             let members = free.filter(|(_, partner)| partner.standing.is_some());
-            return members
-                .map(|(&peer, _)| peer)
-                .min_by_key(|peer| peer.folded());
+            return members.map(|(&peer, _)| peer).min_by_key(NodeId::folded);
         };
         hands.retain(|&((is_resting, _), _)| is_resting == is_best_resting);
         hands.truncate(HANDS_MAX);

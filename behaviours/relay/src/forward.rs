@@ -443,7 +443,7 @@ impl Forward {
                 }
                 Timer::Pack(at) => {
                     self.with_slot(now, at.overlay, |overlay, ctx| {
-                        overlay.on_pack_timer(ctx, at)
+                        overlay.on_pack_timer(ctx, at);
                     });
                 }
                 Timer::Silence(at) => {

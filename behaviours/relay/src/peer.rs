@@ -82,6 +82,7 @@ impl PendingControl {
 
 /// One neighbour.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(crate) struct RelayPeer {
     pub(crate) id: NodeId,
     /// Whether a frame channel is usable.

@@ -77,8 +77,8 @@ impl Complete {
         }
         let ms = ms_since(self.window.started, ctx.now);
         let is_pieces = self.sends_pieces();
-        let sealed = if is_pieces { 0 } else { fit };
-        let mut sealer = Sealer::new(&ctx.key, &batch.frames[..sealed]);
+        let tagged = if is_pieces { 0 } else { fit };
+        let mut sealer = Sealer::new(&ctx.key, &batch.frames[..tagged]);
         for (seq, (index, payload)) in (first..).zip(batch.frames[..fit].iter().enumerate()) {
             let flags = FLAG_COMPLETE | batch.flags(index);
             let header = data_header(&self.name, seq, LEFT_MAX, flags, ms);
@@ -99,7 +99,7 @@ impl Complete {
                 delay_bound: DelayBound::default(),
                 repaired: false,
                 authentic: true,
-                is_slice: sealed > 1,
+                is_slice: tagged > 1,
                 storage: Storage::Memory,
             };
             self.ring.insert(seq, entry, usize::MAX);

@@ -19,7 +19,7 @@ use crate::{
     complete::file::{FileNote, FileStatus},
     flow::FlowId,
     header::{BODY_BYTES, FrameKind, Header, TAG_FIELD},
-    overlay::failover::wire::EDGE_TAG,
+    overlay::{OpenOverlay, failover::wire::EDGE_TAG},
     peer::{PeerIndex, PendingControl},
 };
 
@@ -40,7 +40,7 @@ impl Forward {
     /// The current file of each flow that has one.
     pub fn files(&self) -> Vec<(FlowId, FileStatus)> {
         let overlays = self.overlays.iter().flatten();
-        overlays.flat_map(|overlay| overlay.files()).collect()
+        overlays.flat_map(OpenOverlay::files).collect()
     }
 
     /// The partners in `overlay`; `None` unless it has carried pieces or is meant to.
@@ -90,7 +90,7 @@ impl Forward {
 
     pub(super) fn on_crowd_command(&mut self, now: Time, id: OverlayId, command: CrowdCommand) {
         self.with(now, id, |overlay, ctx| {
-            overlay.on_crowd_command(ctx, command)
+            overlay.on_crowd_command(ctx, command);
         });
     }
 

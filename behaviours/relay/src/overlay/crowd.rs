@@ -64,7 +64,9 @@ impl OpenOverlay {
             }
             CrowdCommand::Revoked(nodes) => {
                 if let Some(crowd) = ctx.crowd() {
-                    nodes.iter().for_each(|&node| crowd.expel(now, node));
+                    for &node in &nodes {
+                        crowd.expel(now, node);
+                    }
                 }
                 self.terms.revoked = nodes;
             }
@@ -176,12 +178,12 @@ impl OpenOverlay {
                 flow.on_piece(ctx, peer, header, frame, transit, &mut self.sinks)
             }
             Some(Flow::Timed(flow)) => {
-                let routes = PieceRoutes {
+                let mut routes = PieceRoutes {
                     key: &key,
                     targets: &targets,
                     sinks: &mut self.sinks,
                 };
-                flow.on_piece(ctx, peer, header, frame, transit, routes)
+                flow.on_piece(ctx, peer, header, frame, transit, &mut routes)
             }
             None => FrameResult::Dropped,
         }

@@ -220,7 +220,7 @@ mod tests {
         assert_eq!(records(&first[..first.len() - 1]).count(), 1);
 
         packer.next_number += 1;
-        assert!(add(&mut packer, 250, 9, &[0; FULL_BYTES]));
+        assert!(add(&mut packer, 250, 9, &vec![0; FULL_BYTES]));
         let second = prefix(&packer.close().unwrap().content).unwrap();
         assert_eq!((second.back, second.pause.as_millis()), (1, 250));
     }

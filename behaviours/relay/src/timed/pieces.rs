@@ -147,7 +147,7 @@ impl Timed {
         header: &Header,
         frame: Bytes,
         transit: Duration,
-        routes: PieceRoutes<'_>,
+        routes: &mut PieceRoutes<'_>,
     ) -> FrameResult {
         let (now, from) = (ctx.now, ctx.peers.get(from).id);
         let left = Duration::from_micros(u64::from(header.left) * LEFT_UNIT_US);

@@ -110,7 +110,7 @@ impl Complete {
         link: &Downstream,
         needed: u64,
     ) -> bool {
-        self.file_of(needed).is_none() || self.has_room() || self.depends_on_this(ctx, link)
+        self.file_of(needed).is_none() || self.has_room() || Self::depends_on_this(ctx, link)
     }
 
     /// Deletes the spools, and leaves the crowd.
@@ -131,14 +131,14 @@ impl Complete {
             .iter()
             .map(|cursor| cursor.acked.saturating_add(1).max(first));
         let children = self.links.iter().filter(|link| {
-            link.peer().is_some() && !link.is_left_behind() && self.depends_on_this(ctx, link)
+            link.peer().is_some() && !link.is_left_behind() && Self::depends_on_this(ctx, link)
         });
         let children =
             children.map(|link| link.position.or(link.start).unwrap_or(first).max(first));
         sinks.chain(children).fold(position, u64::min)
     }
 
-    fn depends_on_this(&self, ctx: &Ctx<'_>, link: &Downstream) -> bool {
+    fn depends_on_this(ctx: &Ctx<'_>, link: &Downstream) -> bool {
         let crowd = ctx.partners.as_ref().map(|partners| &partners.crowd);
         !link.pulls || crowd.is_some_and(|crowd| crowd.is_dependent(link.id))
     }
