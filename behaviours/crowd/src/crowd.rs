@@ -49,6 +49,10 @@ pub struct Crowd {
     standing: Standing,
     /// Whether the node dials for further partners.
     is_seeking: bool,
+    /// Whether the owner lets the node serve the pieces of others.
+    lends: bool,
+    /// Until this time, a node with few partners expects to find more.
+    settles_at: Option<Time>,
     /// Members that are partners whatever they deliver. Bounded by the driver.
     neighbours: BTreeSet<NodeId>,
     partners: BTreeMap<NodeId, Partner>,
@@ -89,6 +93,8 @@ impl Crowd {
                 is_stalled: false,
             },
             is_seeking: false,
+            lends: true,
+            settles_at: None,
             neighbours: BTreeSet::new(),
             partners: BTreeMap::new(),
             search: PartnerSearch::new(),
@@ -106,10 +112,9 @@ impl Crowd {
 
     /// Sets whether the owner lets this node serve the pieces of other nodes. Initially it does.
     pub fn set_serving(&mut self, serves: bool) {
-        self.set_standing(Standing {
-            serves,
-            ..self.standing
-        });
+        if std::mem::replace(&mut self.lends, serves) != serves {
+            self.review_company();
+        }
     }
 
     /// Starts to carry `flow`, whose pieces node `source` publishes. Repeating this is harmless.

@@ -94,7 +94,9 @@ impl Dealer {
     pub(crate) fn publish(&mut self, now: Time, bulk: Bulk, number: u64, copies: usize) {
         let given = BTreeSet::new();
         self.undealt.insert(number, Undealt { copies, given });
-        if !bulk.is_file() {
+        if bulk.is_file() {
+            self.dealt_at.get_or_insert(now);
+        } else {
             self.hidden.insert(number, now);
         }
     }
@@ -127,7 +129,6 @@ impl Dealer {
         piece: PieceId,
         bytes: usize,
         partners: &BTreeMap<NodeId, Partner>,
-        is_line_free: bool,
     ) -> Option<NodeId> {
         let given = &self.undealt.get(&piece.number)?.given;
         let is_fit = |(peer, partner): &(&NodeId, &Partner)| {
@@ -137,11 +138,7 @@ impl Dealer {
             });
             let is_ready = |hand: &Hand| hand.rests_until <= now && hand.window.admits(bytes);
 
-            spreads
-                && wants
-                && (is_line_free || partner.is_local)
-                && !given.contains(peer)
-                && self.hands.get(peer).is_none_or(is_ready)
+            spreads && wants && !given.contains(peer) && self.hands.get(peer).is_none_or(is_ready)
         };
         self.next_in_turn(partners.iter().filter(is_fit).map(|(&peer, _)| peer))
     }
@@ -207,6 +204,11 @@ impl Dealer {
         };
         self.watched.insert(number, deal);
         (self.last_hand, self.dealt_at) = (peer, Some(now));
+    }
+
+    /// Records that a partner is ready for a piece of a file, but the line is not.
+    pub(crate) const fn on_line_busy(&mut self, now: Time) {
+        self.dealt_at = Some(now);
     }
 
     /// Whether piece `number` is on its way to `peer`.

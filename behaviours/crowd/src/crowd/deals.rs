@@ -137,13 +137,18 @@ impl Crowd {
         };
 
         let hand = if self.bulk.is_file() {
-            dealer.hand_for_file(now, piece, bytes, &self.partners, is_line_free)
+            dealer.hand_for_file(now, piece, bytes, &self.partners)
         } else {
             dealer.hand_for_stream(now, piece.number, &self.partners)
         };
         let Some(peer) = hand else {
             return false;
         };
+
+        if self.bulk.is_file() && !is_line_free && !self.partners[&peer].is_local {
+            dealer.on_line_busy(now);
+            return false;
+        }
 
         dealer.on_dealt(now, self.bulk, piece.number, peer, bytes);
         self.enqueue(now, peer, piece, bytes);

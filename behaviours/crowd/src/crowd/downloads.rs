@@ -81,11 +81,7 @@ impl Crowd {
 
     /// Fills the partners' windows, always that of the fastest one next.
     pub(super) fn request(&mut self, now: Time) {
-        let tags = self
-            .flows
-            .iter()
-            .filter(|(_, flow)| flow.source != self.me || flow.is_listed());
-        for flow in tags.map(|(&tag, _)| tag).collect::<Vec<_>>() {
+        for flow in self.fetched_flows() {
             let mut open = self.suppliers(now, flow);
             while let Some((index, &(_, peer))) = open.iter().enumerate().min_by_key(|(_, at)| at.0)
             {
@@ -96,6 +92,17 @@ impl Crowd {
             }
         }
         self.arm_requests(now);
+    }
+
+    /// Fills the window of `peer`, after an event that concerns no other partner.
+    pub(super) fn request_only(&mut self, now: Time, peer: NodeId) {
+        for flow in self.fetched_flows() {
+            let partner = self.partners.get(&peer);
+            if partner.is_some_and(|partner| self.can_supply(now, partner, flow)) {
+                while self.request_from(now, peer, flow).is_some() {}
+                self.arm_requests(now);
+            }
+        }
     }
 
     /// Gives overdue requests to other partners, and drops the partners that keep failing.
@@ -181,17 +188,26 @@ impl Crowd {
 
     /// The partners that may be asked for a piece of `flow`, each with its cost.
     fn suppliers(&self, now: Time, flow: u64) -> Vec<(Duration, NodeId)> {
-        let state = &self.flows[&flow];
-        let has_news = |partner: &Partner| {
-            let offers = partner.announcement(flow).map(|latest| &latest.offers);
-            offers.is_some_and(|offers| state.lacks_any(self.bulk, offers))
-        };
-
-        let open = self.partners.iter().filter(|(_, partner)| {
-            partner.supply.is_open(now, state.usual_bytes()) && has_news(partner)
-        });
+        let partners = self.partners.iter();
+        let open = partners.filter(|(_, partner)| self.can_supply(now, partner, flow));
         open.map(|(&peer, partner)| (partner.supply.cost(), peer))
             .collect()
+    }
+
+    /// Whether `partner` offers a missing piece of `flow`, and has room for a request.
+    fn can_supply(&self, now: Time, partner: &Partner, flow: u64) -> bool {
+        let state = &self.flows[&flow];
+        let offers = partner.announcement(flow).map(|latest| &latest.offers);
+
+        offers.is_some_and(|offers| state.lacks_any(self.bulk, offers))
+            && partner.supply.is_open(now, state.usual_bytes())
+    }
+
+    /// The flows of other nodes, and the listed ones, whose source may have to repair its copy.
+    fn fetched_flows(&self) -> Vec<u64> {
+        let flows = self.flows.iter();
+        let fetched = flows.filter(|(_, flow)| flow.source != self.me || flow.is_listed());
+        fetched.map(|(&tag, _)| tag).collect()
     }
 
     /// Requests one piece from `peer`. Returns its new cost, or `None` if it gets no request.

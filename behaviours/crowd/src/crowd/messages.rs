@@ -20,10 +20,15 @@ impl Crowd {
             return;
         }
 
+        let has_refusals = message.notes.iter().any(|note| !note.refusals.is_empty());
         for note in message.notes {
             self.on_note(now, from, message.serial, note);
         }
-        self.request(now);
+        if has_refusals {
+            self.request(now);
+        } else {
+            self.request_only(now, from);
+        }
         self.deal(now);
     }
 

@@ -17,6 +17,8 @@ use crate::{
 const SOUGHT: usize = 12;
 /// A member that has not answered a greeting in this time runs an earlier release.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time that a node has to find partners, before it counts as alone.
+const SETTLING_TIME: Duration = Duration::from_secs(1);
 /// A file is stalled if its next piece has been missing for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
 /// From this time on, the next piece of a file goes before rare ones.
@@ -27,6 +29,8 @@ impl Crowd {
     pub fn set_seeking(&mut self, now: Time, is_seeking: bool) {
         if std::mem::replace(&mut self.is_seeking, is_seeking) != is_seeking && is_seeking {
             self.timers.rotate_at = now + self.bulk.rotation();
+            self.settles_at = Some(now + SETTLING_TIME);
+            self.review_company();
             self.search.hasten(now);
             self.sample(now);
         }
@@ -177,6 +181,8 @@ impl Crowd {
             }
         }
 
+        self.settles_at.take_if(|at| *at <= now);
+        self.review_company();
         self.review_stall(now);
         self.rotate(now);
         if self.search.sample_at <= now {
@@ -227,12 +233,27 @@ impl Crowd {
         set_earliest(&mut self.timers.requests, now + Duration::from_micros(1));
     }
 
-    /// Tells the partners when this node has become alone, or has found company.
+    /// Tells the partners whether this node is alone, and whether it serves them.
     pub(super) fn review_company(&mut self) {
         self.set_standing(Standing {
-            is_alone: self.serving_partners() <= 1,
+            is_alone: self.settles_at.is_none() && self.serving_partners() <= 1,
+            serves: self.lends && !self.is_spared_sender(),
             ..self.standing
         });
+    }
+
+    /// A sender of a stream keeps its line for its own pieces, unless most partners are senders.
+    fn is_spared_sender(&self) -> bool {
+        if self.bulk.is_file() || !self.is_source(self.me) {
+            return false;
+        }
+
+        let senders = self.partners.keys().filter(|&&peer| self.is_source(peer));
+        let others = self.partners.iter();
+        let others = others.filter(|&(&peer, partner)| partner.serves() && !self.is_source(peer));
+        let is_needed = self.neighbours.iter().any(|&peer| self.is_dependent(peer));
+
+        !is_needed && others.count() >= senders.count().max(1)
     }
 
     /// Whether `peer` stays a partner whatever it delivers.

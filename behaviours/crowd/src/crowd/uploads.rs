@@ -147,8 +147,11 @@ impl Crowd {
             return true;
         };
         if self.bulk.is_file() {
-            dealer.undealt.remove(&piece.number);
-            return true;
+            let is_admitted = partner.is_needy() || !dealer.is_dealing(now);
+            if is_admitted {
+                dealer.undealt.remove(&piece.number);
+            }
+            return is_admitted;
         }
         dealer.ration.spend(demand.bytes, RATION_SPARE)
     }

@@ -72,7 +72,7 @@ impl Table {
     fn deal(&mut self, number: u64) -> Option<NodeId> {
         let (now, dealer, piece) = (self.now, &mut self.dealer, PieceId { flow: FLOW, number });
         let peer = if self.bulk.is_file() {
-            dealer.hand_for_file(now, piece, PIECE_BYTES, &self.partners, true)?
+            dealer.hand_for_file(now, piece, PIECE_BYTES, &self.partners)?
         } else {
             dealer.hand_for_stream(now, number, &self.partners)?
         };

@@ -38,8 +38,6 @@ const SURCHARGE_US: u32 = 25_000;
 const YIELD_FROM: u64 = 89;
 /// Time between two such children: the overlay's heartbeat interval.
 const YIELD_EVERY: Duration = Duration::from_secs(2);
-/// The members of a stream with `sender_copies` spread their first trials over this many seconds.
-const TRIALS_SPREAD_S: u64 = 8;
 
 /// A member has at most 255 children, of which 15 are in its slots.
 const GUESTS_MAX: u8 = 240;
@@ -181,20 +179,12 @@ impl Upload {
         allotted: divide::Children,
     ) -> bool {
         let gauge = self.gauges.get(&membership.overlay);
-        let age_s = gauge.map_or(0, Gauge::age_s);
-        let is_useful = age_s > 0 && load.rate > 0;
-        let Some(uplink) = membership.uplink(ctx).filter(|_| is_useful) else {
-            return false;
-        };
-        if uplink.is_line {
-            return load.children >= allotted.cap.into();
-        }
+        let is_flowing = gauge.map_or(0, Gauge::age_s) > 0 && load.rate > 0;
+        // Pieces measure the line by using it, and padding would only delay them.
+        let is_on_tree = membership.share.fetching.is_none();
+        let is_line = membership.uplink(ctx).is_some_and(|uplink| uplink.is_line);
 
-        // Partners need an estimate. Padding would count against the copies of a sender.
-        let has_partners = sender_copies(ctx, membership).is_some() && !membership.has_source();
-        // Siblings pad their parent in turn.
-        let has_turn = age_s > ctx.me.id.folded() % TRIALS_SPREAD_S;
-        has_partners && has_turn && uplink.proven.is_some()
+        is_flowing && is_on_tree && is_line && load.children >= allotted.cap.into()
     }
 
     /// At the root: computes the stream rate, and announces it if it changed.

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 /// Payload of a full packet. Slightly below that of Ethernet, as on DSL lines and in tunnels.
 const PACKET_BYTES: u64 = 1_400;
+/// The short header of QUIC, its tag, and the header of a frame.
+const QUIC_HEADER_BYTES: u64 = 11 + 16 + 11;
 /// Allowance for retransmissions, percent of the bytes on the wire.
 const RETRANSMITTED_PERCENT: u64 = 3;
 /// Keep-alive traffic of a connection in each direction, bytes per second. QUIC sends a packet
@@ -62,6 +64,14 @@ pub(super) struct Cost {
 }
 
 impl Cost {
+    const fn directed(direction: Direction, forward: u32, back: u32) -> Self {
+        let (up, down) = match direction {
+            Direction::Up => (forward, back),
+            Direction::Down => (back, forward),
+        };
+        Self { up, down }
+    }
+
     /// The retransmissions beyond the allowance that all payload has paid.
     pub(super) fn of_loss(sent: u64, lost: u64) -> Self {
         Self {
@@ -94,6 +104,10 @@ impl Route {
     /// write, so they need at least one packet.
     pub(super) fn cost(self, direction: Direction, bytes: usize, begins_packet: bool) -> Cost {
         let (bytes, header) = (bytes as u64, self.header_bytes());
+        if self.zone == Zone::Loopback {
+            return self.loopback_cost(direction, bytes, begins_packet);
+        }
+
         // Both in 1/PACKET_BYTES of a packet. Receivers acknowledge every second packet.
         let packets = bytes + if begins_packet { PACKET_BYTES } else { 0 };
         let acknowledgements = match self.transport {
@@ -109,16 +123,26 @@ impl Route {
         let wire = bytes + framing + (packets * header).div_ceil(PACKET_BYTES);
         let forward = saturate(wire + wire * RETRANSMITTED_PERCENT / 100);
         let back = saturate((acknowledgements * header).div_ceil(PACKET_BYTES));
-        match direction {
-            Direction::Up => Cost {
-                up: forward,
-                down: back,
-            },
-            Direction::Down => Cost {
-                up: back,
-                down: forward,
-            },
-        }
+        Cost::directed(direction, forward, back)
+    }
+
+    /// Loopback loses nothing, and carries a batch of packets with one set of outer headers and one
+    /// acknowledgement.
+    fn loopback_cost(self, direction: Direction, bytes: u64, begins_packet: bool) -> Cost {
+        let (batch_bytes, inner) = match self.transport {
+            Transport::Quic => (10 * PACKET_BYTES, bytes * QUIC_HEADER_BYTES / PACKET_BYTES),
+            Transport::Tcp | Transport::Yamux => (64 << 10, 0),
+            Transport::Udp => (PACKET_BYTES, 0),
+        };
+        let batches = bytes + if begins_packet { batch_bytes } else { 0 };
+        let headers = (batches * self.header_bytes()).div_ceil(batch_bytes);
+        let back = if self.transport == Transport::Udp {
+            0
+        } else {
+            headers / 2
+        };
+
+        Cost::directed(direction, saturate(bytes + inner + headers), saturate(back))
     }
 
     /// The cost of the first packet of a dial.
@@ -160,8 +184,7 @@ impl Route {
         ip + match self.transport {
             // With the timestamp option.
             Transport::Tcp | Transport::Yamux => 32,
-            // UDP, the short header, the tag, and the header of a frame.
-            Transport::Quic => 8 + 11 + 16 + 11,
+            Transport::Quic => 8 + QUIC_HEADER_BYTES,
             Transport::Udp => 8,
         }
     }

@@ -98,5 +98,11 @@ fn exaggerated(frame: &[u8], header: &Header) -> Bytes {
 
     let mut payload = overlay.to_vec();
     message.encode(&mut payload);
-    [&header.write(payload.len())[..4], &frame[4..HEADER_BYTES], &payload].concat().into()
+    [
+        &header.write(payload.len())[..4],
+        &frame[4..HEADER_BYTES],
+        &payload,
+    ]
+    .concat()
+    .into()
 }

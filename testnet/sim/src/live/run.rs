@@ -293,7 +293,11 @@ impl<'a> Run<'a> {
             self.world.source_up_mbit
         } else if fault.is_some_and(|it| it.boasts) {
             1_000.0
-        } else if let Some(weak) = self.world.weak.filter(|weak| relay.is_some_and(|relay| weak.includes(relay))) {
+        } else if let Some(weak) = self
+            .world
+            .weak
+            .filter(|weak| relay.is_some_and(|relay| weak.includes(relay)))
+        {
             weak.up_mbit
         } else {
             rng.random_range(self.world.up_mbit.0..=self.world.up_mbit.1)
@@ -465,7 +469,9 @@ impl<'a> Run<'a> {
             })
         };
         let shares = self.audience.shares(at_s(self.world.measured_s));
-        let starved = shares.into_iter().filter(|&(_, share)| share < STARVED_BELOW);
+        let starved = shares
+            .into_iter()
+            .filter(|&(_, share)| share < STARVED_BELOW);
         starved.filter(|&(node, _)| !is_told(node)).count()
     }
 
