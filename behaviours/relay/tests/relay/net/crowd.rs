@@ -140,8 +140,8 @@ impl Net {
     }
 }
 
-/// A frame from or for a released node. That node neither sets nor reads `FLAG_PULLS`, and takes the
-/// edge frames of a crowd for keepalives of an unknown overlay.
+/// A frame from or for a released node. That node neither sets nor reads `FLAG_PULLS`, and takes
+/// the edge frames of a crowd for keepalives of an unknown overlay.
 fn without_crowd(header: &Header, frame: Bytes) -> Bytes {
     if header.kind == FrameKind::Data {
         assert_eq!(header.flags & FLAG_PIECE, 0, "a released node got a piece");
