@@ -30,8 +30,8 @@ pub struct Delivery {
     pub keep_kib: u32,
     /// Time for which frames are kept, in seconds, even after their sender has ended.
     pub keep_s: u32,
-    /// Maximum number of neighbours that a sending node feeds, 1 to 12. With a value, frames follow
-    /// only the tree, whose shape depends on the members' uplinks instead of the knob.
+    /// Copies of each frame that a sending node uploads, and its maximum tree neighbours, 1 to 12.
+    /// With a value, members fetch frames from partners if the deadline allows, and have no plans.
     pub sender_copies: Option<u8>,
     /// Whether senders' nodes sign each frame, and all nodes verify it.
     pub signed: bool,
@@ -40,7 +40,7 @@ pub struct Delivery {
 /// A source's reaction to a receiver that falls behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Behind {
-    /// The source waits for the slowest active receiver.
+    /// The source waits for the slowest active receiver, unless it keeps the frames as a file.
     Wait,
     /// The source never waits, and the receiver gets a reported gap.
     Skip,

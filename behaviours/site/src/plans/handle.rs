@@ -40,7 +40,7 @@ impl<'a> Plans<'a> {
     /// Returns the promised reliability and the deadline of an overlay that a plan can improve.
     pub(super) fn promise(&self, overlay: OverlayId) -> Option<(f64, Duration)> {
         // With many senders, each node chooses its own eager peers instead. Under
-        // `sender_copies`, frames follow only the tree.
+        // `sender_copies`, a plan would exceed the sender's copies.
         let spec = self
             .ctx
             .directory
