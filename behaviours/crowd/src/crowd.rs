@@ -5,7 +5,6 @@ mod downloads;
 mod listed;
 mod messages;
 mod partners;
-mod shedding;
 mod uploads;
 
 use std::{
@@ -16,7 +15,6 @@ use std::{
 
 use opus_core::{NodeId, Rng, Time};
 
-use self::shedding::Shedding;
 use crate::{
     command::{CrowdStatus, Output, PartnerStatus, PieceId},
     flow::CrowdFlow,
@@ -24,6 +22,7 @@ use crate::{
     partner::Partner,
     search::PartnerSearch,
     set::PieceSet,
+    shedding::Shedding,
     uplink::CrowdUplink,
     wire::{NUMBER_END, Standing},
 };
@@ -91,6 +90,7 @@ impl Crowd {
                 serves: true,
                 is_alone: true,
                 is_stalled: false,
+                yields: false,
             },
             is_seeking: false,
             lends: true,
@@ -295,6 +295,40 @@ impl Crowd {
         CrowdStatus {
             partners: partners.collect(),
             is_shed: self.shedding.is_shed(),
+        }
+    }
+
+    /// Records that the node has given up on `count` pieces of a stream.
+    pub fn on_missed(&mut self, count: u64) {
+        self.shedding.on_missed(count);
+    }
+
+    /// Lets the node rest during an overload of a stream, and return afterwards.
+    fn review_shedding(&mut self, now: Time) {
+        if self.bulk.is_file() {
+            return;
+        }
+
+        let (was_shed, was_resting) = (self.shedding.is_shed(), self.shedding.is_resting());
+        let serving = self.partners.values().filter(|partner| partner.serves());
+        if !self.shedding.review(now, serving.count(), &mut self.rng) {
+            return;
+        }
+
+        // A node that returns must not request all that it has skipped.
+        for (&tag, flow) in &mut self.flows {
+            let announcements = self.partners.values();
+            let announcements = announcements.filter_map(|partner| partner.announcement(tag));
+            let ends = announcements.map(|latest| latest.offers.span().end);
+            flow.skip_offered(ends.filter(|_| was_resting).collect());
+        }
+
+        self.set_standing(Standing {
+            yields: self.shedding.yields(),
+            ..self.standing
+        });
+        if self.shedding.is_shed() != was_shed {
+            self.outputs.push_back(Output::Shed(!was_shed));
         }
     }
 

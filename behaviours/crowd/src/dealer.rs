@@ -27,6 +27,9 @@ const REST: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(
 const ECHO_NOISE: Duration = Duration::from_millis(100);
 /// The source of a file offers its pieces once it has dealt none for this long.
 const IDLE_AFTER: Duration = Duration::from_millis(400);
+/// A partner that announces a dealt piece of a file within this time gets more. One whose line is
+/// too full for that would also be slow to pass them on.
+const CONFIRMED_WITHIN: Duration = Duration::from_millis(550);
 /// Maximum copies of a stream's piece that are dealt because of missing echoes.
 const REPEATS_MAX: usize = 2;
 
@@ -221,7 +224,7 @@ impl Dealer {
             return;
         };
 
-        let prompt = Bulk::File.prompt(partner.rtt) + Bulk::File.announce_interval();
+        let prompt = CONFIRMED_WITHIN + 2 * partner.rtt;
         for (&number, deal) in &mut self.watched {
             if deal.latest == peer
                 && partner.offers(PieceId { flow, number })
@@ -345,7 +348,7 @@ impl Dealer {
     fn patience(&self, bulk: Bulk) -> Duration {
         let patience = self.usual_echo * 3 / 2 + ECHO_MARGIN;
         if bulk.is_file() {
-            patience.clamp(bulk.hidden(), 2 * bulk.hidden())
+            patience.clamp(2 * bulk.hidden(), 4 * bulk.hidden())
         } else {
             patience.min(bulk.hidden())
         }

@@ -34,6 +34,8 @@ pub(crate) struct CrowdFlow {
     pub(crate) served_from: u64,
     /// The range in which missing pieces are requested.
     pub(crate) wanted: Range<u64>,
+    /// Of a stream: pieces before this one passed while the node rested, and are not requested.
+    skipped_to: u64,
     /// When the start of `wanted` last moved, or the range was empty.
     pub(crate) advanced_at: Time,
     /// Pieces with a request that is still in time. Bounded by the partners' requests.
@@ -65,6 +67,7 @@ impl CrowdFlow {
             } else {
                 0..NUMBER_END - 1
             },
+            skipped_to: 0,
             advanced_at: now,
             requested: BTreeSet::new(),
             urgent: BTreeSet::new(),
@@ -99,6 +102,13 @@ impl CrowdFlow {
         if let Some(dealer) = &mut self.dealer {
             dealer.forget(numbers);
         }
+    }
+
+    /// Skips the pieces before the median of `ends`, which a few liars cannot move.
+    pub(crate) fn skip_offered(&mut self, mut ends: Vec<u64>) {
+        ends.retain(|&end| end > 0);
+        ends.sort_unstable();
+        self.skipped_to = ends.get(ends.len() / 2).copied().unwrap_or(0);
     }
 
     pub(crate) fn hasten(&mut self, number: u64) {
@@ -145,7 +155,7 @@ impl CrowdFlow {
     pub(crate) fn searched(&self, bulk: Bulk, offers: &PieceSet) -> Range<u64> {
         let span = offers.span();
         let end = span.end.min(self.wanted.end);
-        let start = span.start.max(self.wanted.start);
+        let start = span.start.max(self.wanted.start).max(self.skipped_to);
         if bulk.is_file() {
             return start..end;
         }

@@ -33,16 +33,16 @@ impl Bulk {
     /// The queue from which a node refuses requests.
     pub(crate) fn queue_max(self) -> Duration {
         match self {
-            Self::File => Duration::from_secs(1),
+            Self::File => Duration::from_secs(2),
             Self::Stream { deadline } => Duration::from_millis(250).min(deadline / 8),
         }
     }
 
-    /// The time within which an answer lets a window grow. A file's allows for the repair of a lost
-    /// packet, which holds up all pieces behind it.
+    /// The time within which an answer lets a window grow. A file's is long, because over TCP a
+    /// request waits behind the pieces that this node serves, and a lost packet holds up all others.
     pub(crate) fn prompt(self, rtt: Duration) -> Duration {
         match self {
-            Self::File => Duration::from_millis(400) + 2 * rtt,
+            Self::File => Duration::from_millis(2_500) + 2 * rtt,
             Self::Stream { .. } => Duration::from_millis(200) + rtt,
         }
     }
@@ -50,7 +50,7 @@ impl Bulk {
     /// The time after which a request goes to another partner, if answers usually take `usual`.
     pub(crate) fn overdue(self, usual: Duration) -> Duration {
         match self {
-            Self::File => Duration::from_secs(1) + 2 * usual,
+            Self::File => Duration::from_secs(3) + 2 * usual,
             Self::Stream { .. } => Duration::from_millis(250) + usual,
         }
     }

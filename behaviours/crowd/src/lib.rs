@@ -31,6 +31,7 @@ mod picker;
 mod ration;
 mod search;
 mod set;
+mod shedding;
 #[cfg(test)]
 mod tests;
 mod uplink;

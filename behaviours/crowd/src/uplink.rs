@@ -25,6 +25,11 @@ pub(crate) struct Rank {
     pub(crate) lot: u64,
 }
 
+impl Rank {
+    /// The tier of members that were shed. They cause no overload, and get nothing during one.
+    pub(crate) const YIELDING: u8 = 3;
+}
+
 /// A request for a piece, as far as the line is concerned.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Demand {
@@ -65,6 +70,8 @@ impl CrowdUplink {
         let (backlog, limit) = (self.backlog(now), bulk.queue_max());
         let cut_off = self.cut_off.filter(|&(_, until)| now < until);
         let is_admitted = match cut_off {
+            Some(_) if demand.rank.tier == Rank::YIELDING => return false,
+            None if demand.rank.tier == Rank::YIELDING => return backlog.is_zero(),
             None => backlog.is_zero() || backlog + self.time_of(demand.bytes) <= limit,
             Some((rank, _)) if demand.rank < rank => backlog <= 2 * limit,
             Some((rank, _)) if demand.rank == rank => backlog <= limit,

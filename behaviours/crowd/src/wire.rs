@@ -29,6 +29,7 @@ const SERVES: u8 = 4;
 const ALONE: u8 = 8;
 const STALLED: u8 = 16;
 const REPLY: u8 = 32;
+const YIELDS: u8 = 64;
 
 /// All that one partner has to tell another.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,6 +70,8 @@ pub struct Standing {
     pub is_alone: bool,
     /// Whether it has waited long for the next piece of a file, which no partner delivers.
     pub is_stalled: bool,
+    /// Whether it was shed from a stream, and takes only the upload that nobody else needs.
+    pub yields: bool,
 }
 
 /// The news of one flow.
@@ -104,6 +107,7 @@ impl Message {
             serves: false,
             is_alone: false,
             is_stalled: false,
+            yields: false,
         },
         notes: Vec::new(),
     };
@@ -120,7 +124,8 @@ impl Message {
                 | flag(self.step == Step::Farewell, FAREWELL)
                 | flag(self.standing.serves, SERVES)
                 | flag(self.standing.is_alone, ALONE)
-                | flag(self.standing.is_stalled, STALLED),
+                | flag(self.standing.is_stalled, STALLED)
+                | flag(self.standing.yields, YIELDS),
         );
         put_number(out, self.serial);
         if let Step::Greeting { age, .. } = self.step {
@@ -209,6 +214,7 @@ impl Reader<'_> {
                 serves: flags & SERVES != 0,
                 is_alone: flags & ALONE != 0,
                 is_stalled: flags & STALLED != 0,
+                yields: flags & YIELDS != 0,
             },
             notes,
         })

@@ -7,6 +7,7 @@ use opus_core::{NodeId, Time};
 use super::{Crowd, listed::spared_offers, set_earliest};
 use crate::{
     command::{PieceId, StoredPiece},
+    kind::Bulk,
     partner::{Partner, Request, push_number},
     picker::Choice,
     search::Avoidance,
@@ -29,7 +30,10 @@ impl Crowd {
         };
         flow.store(self.bulk, piece);
         flow.news.push(piece.id.number);
-        self.shedding.on_piece();
+        if let Bulk::Stream { deadline } = self.bulk {
+            let is_late = now.since(piece.published) > deadline / 2;
+            self.shedding.on_piece(is_late);
+        }
 
         self.withdraw_requests(piece.id.flow, |number| number == piece.id.number);
         self.on_news(now, piece.id.flow);
@@ -199,7 +203,8 @@ impl Crowd {
         let state = &self.flows[&flow];
         let offers = partner.announcement(flow).map(|latest| &latest.offers);
 
-        offers.is_some_and(|offers| state.lacks_any(self.bulk, offers))
+        !self.shedding.is_resting()
+            && offers.is_some_and(|offers| state.lacks_any(self.bulk, offers))
             && partner.supply.is_open(now, state.usual_bytes())
     }
 

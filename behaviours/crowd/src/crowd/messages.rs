@@ -81,14 +81,14 @@ impl Crowd {
             Step::Farewell => {
                 if self.partners.contains_key(&from) {
                     self.search.avoid(now, from, Avoidance::Parted);
-                    self.remove_partner(now, from);
+                    self.on_departure(now, from);
                 }
                 return false;
             }
             Step::Greeting { age, is_reply } => {
                 // It has started afresh, and waits for a greeting.
                 if !is_reply && self.partners.get(&from).is_some_and(has_greeted) {
-                    self.remove_partner(now, from);
+                    self.on_departure(now, from);
                 }
 
                 let was_greeted = self.partners.contains_key(&from);
@@ -120,6 +120,16 @@ impl Crowd {
             }
         }
         true
+    }
+
+    /// Removes a partner that has ended the partnership. That does not clear its failures.
+    fn on_departure(&mut self, now: Time, peer: NodeId) {
+        let partner = self.partners.get(&peer);
+        if partner.is_some_and(|partner| !partner.supply.is_reliable()) && !self.standing.is_alone {
+            self.search.avoid(now, peer, Avoidance::Failed);
+        }
+
+        self.remove_partner(now, peer);
     }
 
     fn on_note(&mut self, now: Time, from: NodeId, serial: u64, note: FlowNote) {

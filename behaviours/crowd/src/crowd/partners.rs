@@ -299,7 +299,7 @@ impl Crowd {
             let delivers =
                 |partner: &Partner| partner.offers(piece) && partner.supply.is_reliable();
             let patience = if self.partners.values().any(delivers) {
-                3
+                5
             } else {
                 1
             };

@@ -26,7 +26,10 @@ impl Crowd {
     pub fn on_uploaded(&mut self, peer: NodeId, piece: PieceId, bytes: Option<usize>) {
         self.on_cancellation(peer, piece);
         match (self.partners.get_mut(&peer), bytes) {
-            (Some(partner), Some(bytes)) => partner.sent += bytes as u64,
+            (Some(partner), Some(bytes)) => {
+                partner.sent += bytes as u64;
+                self.shedding.on_upload();
+            }
             (Some(_), None) => self.refuse(peer, piece),
             (None, _) => {}
         }
@@ -167,6 +170,7 @@ impl Crowd {
     fn rank(&self, peer: NodeId) -> Rank {
         let total: u64 = self.partners.values().map(|partner| partner.gave).sum();
         let tier = match self.partners.get(&peer) {
+            Some(partner) if partner.standing.is_some_and(|is| is.yields) => Rank::YIELDING,
             Some(partner) if partner.gave * self.partners.len() as u64 > 2 * total => 0,
             Some(partner) if partner.serves() => 1,
             Some(_) | None => 2,

@@ -160,9 +160,15 @@ impl Timed {
             return FrameResult::Late;
         }
 
+        // The time left is not signed. A partner that understates it must not make this node give up
+        // on earlier pieces, so no piece counts as older than those.
+        let earlier = self.pieces.as_ref().and_then(|pieces| {
+            let (_, earlier) = pieces.held.range(..header.seq).next_back()?;
+            Some(earlier.expires)
+        });
         let piece = HeldPiece {
             frame,
-            expires,
+            expires: expires.max(earlier.unwrap_or(expires)),
             is_parity: header.flags & FLAG_PARITY != 0,
         };
         self.accept(ctx, Some(from), header.seq, piece);

@@ -207,6 +207,7 @@ pub(crate) fn message(draw: &mut Draw<'_>, flows: &[u64], first: u64) -> Vec<u8>
         serves: draw.share(14),
         is_alone: draw.share(2),
         is_stalled: draw.share(2),
+        yields: draw.share(2),
     };
     let noted = flows.iter().filter_map(|&flow| {
         let is_noted = draw.share(10);

@@ -432,7 +432,7 @@ impl<'a> Run<'a> {
         // A segment that the node refuses is missing at every relay, which the figures show.
         let sent = self.driver.mutate(self.sender, |host, now| {
             host.with(now, |node| {
-                if file_bytes.is_some() {
+                if file_bytes.is_some() && number == 0 {
                     node.begin_file(now, overlay, file_bytes);
                 }
                 node.publish(now, overlay, 0, &frames, is_last).ok()
