@@ -26,7 +26,7 @@ pub struct StoredPiece {
 
 /// A member that may become a partner.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Candidate {
+pub struct PartnerCandidate {
     /// The member.
     pub contact: Contact,
     /// The round trip, if it was measured.

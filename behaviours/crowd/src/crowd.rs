@@ -1,6 +1,5 @@
 //! [`Crowd`]: the machine's state, the driver's commands, and its timer.
 
-mod deals;
 mod downloads;
 mod listed;
 mod messages;
@@ -21,7 +20,6 @@ use crate::{
     kind::Bulk,
     partner::Partner,
     search::PartnerSearch,
-    set::PieceSet,
     shedding::Shedding,
     uplink::CrowdUplink,
     wire::{NUMBER_END, Standing},
@@ -29,8 +27,6 @@ use crate::{
 
 /// Interval of the work on partnerships.
 const UPKEEP_INTERVAL: Duration = Duration::from_millis(500);
-/// Interval at which a source looks for echoes and for room on its line.
-const DEAL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// One node's part in the crowd of one overlay. See the [crate documentation](crate).
 ///
@@ -46,12 +42,8 @@ pub struct Crowd {
     joined: Time,
     /// The standing that the partners were last told.
     standing: Standing,
-    /// Whether the node dials for further partners.
-    is_seeking: bool,
     /// Whether the owner lets the node serve the pieces of others.
     lends: bool,
-    /// Until this time, a node with few partners expects to find more.
-    settles_at: Option<Time>,
     /// Members that are partners whatever they deliver. Bounded by the driver.
     neighbours: BTreeSet<NodeId>,
     partners: BTreeMap<NodeId, Partner>,
@@ -74,6 +66,8 @@ struct CrowdTimers {
     /// Earliest time of the next announcement.
     quiet_until: Time,
     rotate_at: Time,
+    /// Until this time, a node with few partners expects to find more.
+    settles_at: Option<Time>,
 }
 
 impl Crowd {
@@ -92,9 +86,7 @@ impl Crowd {
                 is_stalled: false,
                 yields: false,
             },
-            is_seeking: false,
             lends: true,
-            settles_at: None,
             neighbours: BTreeSet::new(),
             partners: BTreeMap::new(),
             search: PartnerSearch::new(),
@@ -263,22 +255,6 @@ impl Crowd {
     /// Whether any partner offers `piece`.
     pub fn is_offered(&self, piece: PieceId) -> bool {
         self.partners.values().any(|partner| partner.offers(piece))
-    }
-
-    /// All pieces of `flow` that this node would announce to `peer`.
-    pub fn offers(&self, now: Time, flow: u64, peer: NodeId) -> PieceSet {
-        let Some(state) = self.flows.get(&flow).filter(|state| self.may_serve(state)) else {
-            return PieceSet::default();
-        };
-
-        let partner = self.partners.get(&peer);
-        let joined = partner.map_or(Time::ZERO, |partner| partner.joined);
-        state.offers(
-            now,
-            self.bulk,
-            joined,
-            partner.is_some_and(Partner::is_needy),
-        )
     }
 
     /// The partners, and whether they shed this node.

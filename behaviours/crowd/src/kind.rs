@@ -39,7 +39,7 @@ impl Bulk {
     }
 
     /// The time within which an answer lets a window grow. A file's is long, because over TCP a
-    /// request waits behind the pieces that this node serves, and a lost packet holds up all others.
+    /// request waits behind the pieces that this node serves, and a lost packet holds up the rest.
     pub(crate) fn prompt(self, rtt: Duration) -> Duration {
         match self {
             Self::File => Duration::from_millis(2_500) + 2 * rtt,

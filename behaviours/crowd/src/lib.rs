@@ -39,9 +39,9 @@ mod window;
 mod wire;
 
 pub use crate::{
-    command::{Candidate, CrowdStatus, Output, PartnerStatus, PieceId, StoredPiece},
+    command::{CrowdStatus, Output, PartnerCandidate, PartnerStatus, PieceId, StoredPiece},
     crowd::Crowd,
     kind::Bulk,
     set::PieceSet,
-    wire::{Announcement, FlowNote, Message, Standing, Step},
+    wire::{Announcement, FlowNote, Message, PartnerStep, Standing},
 };

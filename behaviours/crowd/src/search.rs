@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use opus_core::{Contact, NodeId, Rng, Time};
 use rand::RngExt;
 
-use crate::command::Candidate;
+use crate::command::PartnerCandidate;
 
 /// Interval between two samples. It doubles while they name no new member.
 const SAMPLE_INTERVAL: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(8));
@@ -35,6 +35,8 @@ pub(crate) enum Avoidance {
 /// The dials in progress, and the members to avoid.
 #[derive(Debug)]
 pub(crate) struct PartnerSearch {
+    /// Whether the node dials for further partners.
+    pub(crate) is_seeking: bool,
     /// Bounded by the number of partners sought.
     dials: BTreeMap<NodeId, Dial>,
     avoided: BTreeMap<NodeId, (Avoidance, Time)>,
@@ -53,6 +55,7 @@ struct Dial {
 impl PartnerSearch {
     pub(crate) const fn new() -> Self {
         Self {
+            is_seeking: false,
             dials: BTreeMap::new(),
             avoided: BTreeMap::new(),
             sample_at: Time::ZERO,
@@ -83,7 +86,7 @@ impl PartnerSearch {
     pub(crate) fn choose(
         &mut self,
         now: Time,
-        mut candidates: Vec<Candidate>,
+        mut candidates: Vec<PartnerCandidate>,
         count: usize,
         partners: usize,
         rng: &mut Rng,
@@ -100,7 +103,7 @@ impl PartnerSearch {
             };
 
             // A measured member has been reached before.
-            let Candidate { contact, rtt } = candidates.swap_remove(index);
+            let PartnerCandidate { contact, rtt } = candidates.swap_remove(index);
             let is_punch = contact.is_behind_router() && rtt.is_none();
             if !self.dials.contains_key(&contact.id) && (!is_punch || self.may_punch(now, partners))
             {
@@ -197,7 +200,7 @@ mod tests {
     use super::*;
 
     fn choose(search: &mut PartnerSearch, seconds: u64, partners: usize) -> Vec<Contact> {
-        let home = |index| Candidate {
+        let home = |index| PartnerCandidate {
             contact: Contact {
                 id: NodeId::from_index(index),
                 hint: Hint::behind(HomeRouter::KeepsPorts),

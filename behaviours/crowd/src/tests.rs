@@ -229,12 +229,23 @@ fn overload() -> Vec<Overloaded> {
 #[ignore = "slow"]
 fn overload_sheds_some_members_and_tells_them() {
     let members = overload();
+    let count_from = |share: f64| {
+        let has_share = |member: &&Overloaded| member.delivered >= share;
+        members.iter().filter(has_share).count()
+    };
 
-    assert!(members.iter().any(|member| member.delivered >= 0.95));
-    assert!(members.iter().any(|member| member.is_told));
+    // Seeds 1 to 5 give 6 to 9 whole members, 9 to 11 nearly whole ones, and 19 to 22 told ones.
+    let told = members.iter().filter(|member| member.is_told).count();
+    assert!(count_from(0.95) >= 4, "{members:?}");
+    assert!(count_from(0.8) >= 7, "{members:?}");
+    assert!((15..=24).contains(&told), "{members:?}");
+
+    // Few members get a share that uses the uplinks, but is too small to play.
+    assert!(count_from(0.3) - count_from(0.8) <= 7, "{members:?}");
+
     for member in members {
-        assert!(member.is_told || member.delivered > 0.5, "{member:?}");
-        assert!(!member.is_told || member.delivered < 1.0, "{member:?}");
+        assert!(member.is_told || member.delivered > 0.75, "{member:?}");
+        assert!(!member.is_told || member.delivered < 0.95, "{member:?}");
     }
 }
 

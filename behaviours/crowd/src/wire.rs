@@ -7,7 +7,7 @@
 //! |---|---|
 //! | message | flags (one byte), serial, with a greeting the age in ms, and notes up to the end |
 //! | note | flow tag, one byte with a bit for each further part, and these parts |
-//! | announcement | two ranges (run, wanted) as start and length, first word's index, count, words |
+//! | announcement | ranges (run, wanted) as start and length, first word's index, count, words |
 //! | requests, refusals, cancellations | count, and each number as its XOR with the previous one |
 
 use std::{ops::Range, time::Duration};
@@ -37,7 +37,7 @@ pub struct Message {
     /// Counts the sender's messages in this partnership.
     pub serial: u64,
     /// The state of the partnership.
-    pub step: Step,
+    pub step: PartnerStep,
     /// The sender's situation.
     pub standing: Standing,
     /// The news of each flow.
@@ -46,7 +46,7 @@ pub struct Message {
 
 /// The state of a partnership, as the sender of a message sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Step {
+pub enum PartnerStep {
     /// The sender's first message.
     Greeting {
         /// The time since it joined. It needs no earlier pieces of a stream.
@@ -102,7 +102,7 @@ impl Message {
     /// Ends or refuses a partnership.
     pub const FAREWELL: Self = Self {
         serial: 0,
-        step: Step::Farewell,
+        step: PartnerStep::Farewell,
         standing: Standing {
             serves: false,
             is_alone: false,
@@ -116,19 +116,19 @@ impl Message {
     pub fn encode(&self, out: &mut Vec<u8>) {
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         out.push(
-            flag(matches!(self.step, Step::Greeting { .. }), GREETING)
+            flag(matches!(self.step, PartnerStep::Greeting { .. }), GREETING)
                 | flag(
-                    matches!(self.step, Step::Greeting { is_reply: true, .. }),
+                    matches!(self.step, PartnerStep::Greeting { is_reply: true, .. }),
                     REPLY,
                 )
-                | flag(self.step == Step::Farewell, FAREWELL)
+                | flag(self.step == PartnerStep::Farewell, FAREWELL)
                 | flag(self.standing.serves, SERVES)
                 | flag(self.standing.is_alone, ALONE)
                 | flag(self.standing.is_stalled, STALLED)
                 | flag(self.standing.yields, YIELDS),
         );
         put_number(out, self.serial);
-        if let Step::Greeting { age, .. } = self.step {
+        if let PartnerStep::Greeting { age, .. } = self.step {
             put_number(out, u64::try_from(age.as_millis()).unwrap_or(0));
         }
 
@@ -141,7 +141,7 @@ impl Message {
     ///
     /// Errors: the bytes are cut short, or exceed a limit.
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-        Reader(bytes)
+        MessageReader(bytes)
             .message()
             .ok_or(Malformed::Invalid("invalid message between partners"))
     }
@@ -186,20 +186,20 @@ fn put_number(out: &mut Vec<u8>, mut number: u64) {
 }
 
 /// The unread bytes of a message.
-struct Reader<'a>(&'a [u8]);
+struct MessageReader<'a>(&'a [u8]);
 
-impl Reader<'_> {
+impl MessageReader<'_> {
     fn message(&mut self) -> Option<Message> {
         let [flags] = self.take()?;
         let serial = self.number()?;
         let step = if flags & GREETING != 0 {
             let age = Duration::from_millis(self.number()?);
             let is_reply = flags & REPLY != 0;
-            Step::Greeting { age, is_reply }
+            PartnerStep::Greeting { age, is_reply }
         } else if flags & FAREWELL != 0 {
-            Step::Farewell
+            PartnerStep::Farewell
         } else {
-            Step::Continuing
+            PartnerStep::Continuing
         };
 
         let mut notes = Vec::new();
@@ -303,7 +303,7 @@ mod tests {
         let offers: PieceSet = (first..first + 5).chain([first + 9]).collect();
         Message {
             serial: 1,
-            step: Step::Greeting {
+            step: PartnerStep::Greeting {
                 age: Duration::from_millis(300),
                 is_reply: false,
             },

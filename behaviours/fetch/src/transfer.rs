@@ -14,7 +14,9 @@ use std::{
 
 use bytes::Bytes;
 use opus_core::{Contact, NodeId, Offence, Output, OverlayId, Seed, Time};
-use opus_crowd::{Announcement, Bulk, Crowd, FlowNote, PieceId, Standing, Step, StoredPiece};
+use opus_crowd::{
+    Announcement, Bulk, Crowd, FlowNote, PartnerStep, PieceId, Standing, StoredPiece,
+};
 use rand::RngExt as _;
 
 use self::link::{HolderLink, PartResult};
@@ -243,7 +245,7 @@ impl PieceTransfer {
             let neighbours = self.links.keys().copied().chain([peer]);
             self.crowd.set_neighbours(now, neighbours);
 
-            let greeting = Step::Greeting {
+            let greeting = PartnerStep::Greeting {
                 age: Duration::ZERO,
                 is_reply: true,
             };
@@ -294,7 +296,7 @@ impl PieceTransfer {
             announcement: Some(announcement),
             ..FlowNote::default()
         };
-        self.tell_crowd(now, from, Step::Continuing, note);
+        self.tell_crowd(now, from, PartnerStep::Continuing, note);
     }
 
     fn on_lacks(&mut self, now: Time, from: NodeId, number: usize) {
@@ -304,7 +306,7 @@ impl PieceTransfer {
                 refusals: vec![number as u64],
                 ..FlowNote::default()
             };
-            self.tell_crowd(now, from, Step::Continuing, note);
+            self.tell_crowd(now, from, PartnerStep::Continuing, note);
         }
     }
 
@@ -351,7 +353,7 @@ impl PieceTransfer {
     }
 
     /// Passes `note` to the crowd as a message from `peer`.
-    fn tell_crowd(&mut self, now: Time, peer: NodeId, step: Step, note: FlowNote) {
+    fn tell_crowd(&mut self, now: Time, peer: NodeId, step: PartnerStep, note: FlowNote) {
         let message = opus_crowd::Message {
             serial: 0,
             step,

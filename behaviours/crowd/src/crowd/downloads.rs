@@ -172,6 +172,24 @@ impl Crowd {
         }
     }
 
+    /// Handles a refusal by the source of a listed flow, and returns whether it is one. Another
+    /// member was first to request the piece, so the source needs no pause.
+    fn on_withheld(&mut self, from: NodeId, piece: PieceId) -> bool {
+        let flow = self.flows.get(&piece.flow);
+        let is_source = flow.is_some_and(|flow| flow.is_listed() && flow.source == from);
+        let (true, Some(source)) = (is_source, self.partners.get_mut(&from)) else {
+            return false;
+        };
+
+        if let Some(request) = source.supply.withdraw(piece) {
+            if let Some((_, latest)) = source.announcements.get_mut(&piece.flow) {
+                latest.offers.remove(&(piece.number..piece.number + 1));
+            }
+            self.reopen(&request);
+        }
+        true
+    }
+
     fn on_answer(&mut self, now: Time, from: NodeId, piece: PieceId, bytes: usize) {
         let Some(partner) = self.partners.get_mut(&from) else {
             return;

@@ -7,7 +7,8 @@ use crate::{
     command::{Output, PieceId},
     partner::Partner,
     search::Avoidance,
-    wire::{Announcement, FlowNote, Message, NOTES_MAX, Standing, Step},
+    set::PieceSet,
+    wire::{Announcement, FlowNote, Message, NOTES_MAX, PartnerStep, Standing},
 };
 
 /// This many new pieces are announced at once, so that the interval does not limit a fast link.
@@ -65,27 +66,43 @@ impl Crowd {
         Some(Message {
             serial,
             step: if serial == 1 {
-                Step::Greeting { age, is_reply }
+                PartnerStep::Greeting { age, is_reply }
             } else {
-                Step::Continuing
+                PartnerStep::Continuing
             },
             standing: self.standing,
             notes,
         })
     }
 
+    /// All pieces of `flow` that this node would announce to `peer`.
+    fn offers(&self, now: Time, flow: u64, peer: NodeId) -> PieceSet {
+        let Some(state) = self.flows.get(&flow).filter(|state| self.may_serve(state)) else {
+            return PieceSet::default();
+        };
+
+        let partner = self.partners.get(&peer);
+        let joined = partner.map_or(Time::ZERO, |partner| partner.joined);
+        state.offers(
+            now,
+            self.bulk,
+            joined,
+            partner.is_some_and(Partner::is_needy),
+        )
+    }
+
     /// Applies a message's step and standing. Returns whether its sender is a partner.
     fn follow_step(&mut self, now: Time, from: NodeId, is_local: bool, message: &Message) -> bool {
         let has_greeted = |partner: &Partner| partner.standing.is_some();
         match message.step {
-            Step::Farewell => {
+            PartnerStep::Farewell => {
                 if self.partners.contains_key(&from) {
                     self.search.avoid(now, from, Avoidance::Parted);
                     self.on_departure(now, from);
                 }
                 return false;
             }
-            Step::Greeting { age, is_reply } => {
+            PartnerStep::Greeting { age, is_reply } => {
                 // It has started afresh, and waits for a greeting.
                 if !is_reply && self.partners.get(&from).is_some_and(has_greeted) {
                     self.on_departure(now, from);
@@ -103,8 +120,10 @@ impl Crowd {
                 partner.announcements.clear();
                 self.announce_all_to(from);
             }
-            Step::Continuing if !self.partners.get(&from).is_some_and(has_greeted) => return false,
-            Step::Continuing => {}
+            PartnerStep::Continuing if !self.partners.get(&from).is_some_and(has_greeted) => {
+                return false;
+            }
+            PartnerStep::Continuing => {}
         }
 
         let partner = self.partners.get_mut(&from).expect("checked above");

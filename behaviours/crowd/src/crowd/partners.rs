@@ -6,7 +6,7 @@ use opus_core::{Contact, NodeId, Time};
 
 use super::{Crowd, UPKEEP_INTERVAL, set_earliest};
 use crate::{
-    command::{Candidate, Output, PieceId},
+    command::{Output, PartnerCandidate, PieceId},
     partner::Partner,
     search::Avoidance,
     wire::Standing,
@@ -27,9 +27,9 @@ const URGENT_AFTER: Duration = Duration::from_millis(500);
 impl Crowd {
     /// Sets whether this node dials for further partners.
     pub fn set_seeking(&mut self, now: Time, is_seeking: bool) {
-        if std::mem::replace(&mut self.is_seeking, is_seeking) != is_seeking && is_seeking {
+        if std::mem::replace(&mut self.search.is_seeking, is_seeking) != is_seeking && is_seeking {
             self.timers.rotate_at = now + self.bulk.rotation();
-            self.settles_at = Some(now + SETTLING_TIME);
+            self.timers.settles_at = Some(now + SETTLING_TIME);
             self.review_company();
             self.search.hasten(now);
             self.sample(now);
@@ -53,17 +53,17 @@ impl Crowd {
     }
 
     /// Dials some of the members that answer an [`Output::Sample`].
-    pub fn on_candidates(&mut self, now: Time, mut candidates: Vec<Candidate>) {
+    pub fn on_candidates(&mut self, now: Time, mut candidates: Vec<PartnerCandidate>) {
         candidates.retain(|candidate| {
             let peer = candidate.contact.id;
             peer != self.me && !self.partners.contains_key(&peer)
         });
-        if !self.is_seeking {
+        if !self.search.is_seeking {
             return;
         }
 
         // Only the source is sure to have what no partner offers.
-        let is_source = |candidate: &&Candidate| self.is_source(candidate.contact.id);
+        let is_source = |candidate: &&PartnerCandidate| self.is_source(candidate.contact.id);
         let sources = candidates.iter().filter(is_source).cloned();
         let sources: Vec<_> = sources.filter(|_| self.standing.is_stalled).collect();
         let mut chosen = self.search.choose(now, sources, 1, 0, &mut self.rng);
@@ -112,7 +112,7 @@ impl Crowd {
 
     /// Ends all partnerships and dials.
     pub fn disband(&mut self, now: Time) {
-        self.is_seeking = false;
+        self.search.is_seeking = false;
         self.set_neighbours(now, []);
         for peer in self.partners.keys().copied().collect::<Vec<_>>() {
             self.outputs.push_back(Output::Farewell(peer));
@@ -181,7 +181,7 @@ impl Crowd {
             }
         }
 
-        self.settles_at.take_if(|at| *at <= now);
+        self.timers.settles_at.take_if(|at| *at <= now);
         self.review_company();
         self.review_stall(now);
         self.rotate(now);
@@ -190,7 +190,7 @@ impl Crowd {
         }
 
         let has_members = !self.partners.is_empty() || !self.neighbours.is_empty();
-        if self.is_seeking || has_members || self.search.dials() > 0 {
+        if self.search.is_seeking || has_members || self.search.dials() > 0 {
             self.arm_upkeep(now);
         }
     }
@@ -236,7 +236,7 @@ impl Crowd {
     /// Tells the partners whether this node is alone, and whether it serves them.
     pub(super) fn review_company(&mut self) {
         self.set_standing(Standing {
-            is_alone: self.settles_at.is_none() && self.serving_partners() <= 1,
+            is_alone: self.timers.settles_at.is_none() && self.serving_partners() <= 1,
             serves: self.lends && !self.is_spared_sender(),
             ..self.standing
         });
@@ -273,7 +273,7 @@ impl Crowd {
 
     fn sample(&mut self, now: Time) {
         let is_short = self.serving_partners() + self.search.dials() < self.sought();
-        if self.is_seeking && (is_short || self.standing.is_stalled) {
+        if self.search.is_seeking && (is_short || self.standing.is_stalled) {
             self.search.on_sampled(now);
             self.outputs.push_back(Output::Sample);
         }
@@ -331,7 +331,7 @@ impl Crowd {
         let worst = worst
             .min_by_key(|(_, partner)| partner.gave)
             .map(|(&peer, _)| peer);
-        let has_choice = self.is_seeking && self.serving_partners() >= self.sought();
+        let has_choice = self.search.is_seeking && self.serving_partners() >= self.sought();
         if let Some(worst) = worst.filter(|_| has_choice && !self.is_source(self.me)) {
             self.part(now, worst, Avoidance::Parted);
         }

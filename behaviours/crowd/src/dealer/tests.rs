@@ -1,3 +1,5 @@
+//! To whom the source deals its pieces, and what follows from echoes and their absence.
+
 use super::*;
 use crate::{
     kind::PIECE_BYTES,

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 use opus_core::{Contact, NodeId, Rng, Seed, Time, testing::test_seed};
 use rand::{RngExt, seq::IteratorRandom};
 
-use crate::{Bulk, Candidate, Crowd, Message, Output, PieceId, PieceSet, StoredPiece};
+use crate::{Bulk, Crowd, Message, Output, PartnerCandidate, PieceId, PieceSet, StoredPiece};
 
 pub(super) const PIECE_BYTES: usize = 64 << 10;
 pub(super) const SOURCE: usize = 0;
@@ -256,7 +256,7 @@ impl Net {
         match output {
             Output::Sample => {
                 let sample = (0..self.members.len()).sample(&mut self.rng, SAMPLE);
-                let candidates = sample.into_iter().map(|other| Candidate {
+                let candidates = sample.into_iter().map(|other| PartnerCandidate {
                     contact: Contact::bare(id(other)),
                     rtt: Some(2 * self.delay(at, other)),
                 });
