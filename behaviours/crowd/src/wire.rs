@@ -63,6 +63,10 @@ pub enum PartnerStep {
 
 /// A member's situation. A false claim gains no more than an honest member gets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each is an independent flag on the wire"
+)]
 pub struct Standing {
     /// Whether its owner lets it serve others.
     pub serves: bool,
