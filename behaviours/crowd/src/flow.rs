@@ -133,6 +133,16 @@ impl CrowdFlow {
         (range.start / 64..range.end.div_ceil(64)).any(|index| missing(index) != 0)
     }
 
+    /// Whether pieces are missing, and each of them has been requested.
+    pub(crate) fn has_requested_all(&self) -> bool {
+        let words = self.wanted.start / 64..self.wanted.end.div_ceil(64);
+        let missing = words.map(|index| mask(index, &self.wanted) & !self.held.word(index));
+        let mut counts = missing.map(|bits| bits.count_ones() as usize);
+        let surplus = counts.try_fold(self.requested.len(), usize::checked_sub);
+
+        !self.requested.is_empty() && surplus.is_some()
+    }
+
     pub(crate) fn can_serve(&self, number: u64) -> bool {
         number >= self.served_from && self.held.contains(number)
     }

@@ -38,11 +38,11 @@ impl Bulk {
         }
     }
 
-    /// The time within which an answer lets a window grow. A file's is long, because over TCP a
-    /// request waits behind the pieces that this node serves, and a lost packet holds up the rest.
+    /// The time within which an answer lets a window grow. A file's allows for the repair of a lost
+    /// packet, which holds up all pieces behind it.
     pub(crate) fn prompt(self, rtt: Duration) -> Duration {
         match self {
-            Self::File => Duration::from_millis(2_500) + 2 * rtt,
+            Self::File => Duration::from_millis(800) + 2 * rtt,
             Self::Stream { .. } => Duration::from_millis(200) + rtt,
         }
     }

@@ -21,6 +21,8 @@ const SERVICE_ASSUMED: Duration = Duration::from_millis(100);
 /// A partner's cost for each full piece that is requested from it, and for each failure.
 const REQUEST_COST: Duration = Duration::from_millis(40);
 const FAILURE_COST: Duration = Duration::from_millis(300);
+/// See [`Supply::is_slow`].
+const SLOW_AFTER: Duration = Duration::from_millis(700);
 /// Failures that end a partnership. Each delivery forgives a tenth of them.
 const FAILURES_MAX: f64 = 3.0;
 /// Pause after a failure. Requests that fall overdue within it count as the same failure.
@@ -44,6 +46,8 @@ pub(crate) struct Partner {
     /// Whether its link avoids this node's line.
     pub(crate) is_local: bool,
     pub(crate) rtt: Duration,
+    /// The time that a request waits behind the pieces that this node sends to it.
+    pub(crate) request_wait: Duration,
     /// Its latest announcement of each open flow, with the serial of that message.
     pub(crate) announcements: FlatMap<u64, (u64, Announcement)>,
     pub(crate) supply: Supply,
@@ -108,6 +112,7 @@ impl Partner {
             joined: Time::ZERO,
             is_local,
             rtt: RTT_ASSUMED,
+            request_wait: Duration::ZERO,
             announcements: FlatMap::new(),
             supply: Supply {
                 requests: Vec::new(),
@@ -192,6 +197,12 @@ impl Supply {
         self.refusals > 0
     }
 
+    /// Whether a request has waited so long that an idle partner would probably be faster.
+    pub(crate) fn is_slow(&self, now: Time) -> bool {
+        let oldest = self.requests.first();
+        oldest.is_some_and(|request| now.since(request.sent) >= SLOW_AFTER)
+    }
+
     pub(crate) fn has_failed(&self) -> bool {
         self.failures >= FAILURES_MAX
     }
@@ -270,6 +281,15 @@ impl Supply {
             self.on_failure(now);
         }
         overdue
+    }
+
+    /// Lets other partners be asked for the newest piece among `offered`, without counting a
+    /// failure. That piece is the least likely to be on its way.
+    pub(crate) fn hand_over(&mut self, is_offered: impl Fn(PieceId) -> bool) -> Option<PieceId> {
+        let mut newest_first = self.requests.iter_mut().rev();
+        let request = newest_first.find(|open| !open.is_overdue && is_offered(open.piece))?;
+        request.is_overdue = true;
+        Some(request.piece)
     }
 
     /// The pieces of the requests that are older than `lifetime`.

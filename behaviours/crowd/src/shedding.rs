@@ -13,7 +13,7 @@ use rand::RngExt;
 const PERIOD: Duration = Duration::from_secs(4);
 /// The chance that a pressed member rests after a period, in percent: if it uploads less than it
 /// receives, and otherwise.
-const REST_PERCENT: (u32, u32) = (35, 4);
+const REST_PERCENT: (u32, u32) = (15, 2);
 /// The shortest rest. It doubles while returns fail, up to the given count.
 const REST: Duration = Duration::from_secs(15);
 const DOUBLINGS_MAX: u32 = 3;

@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use opus_core::{Contact, NodeId, OverlayId};
-use opus_crowd::Candidate;
+use opus_crowd::PartnerCandidate;
 use opus_model::Class;
 
 use crate::{
@@ -207,7 +207,7 @@ pub enum Command {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CrowdCommand {
     /// Answers an [`Event::Sample`].
-    Candidates(Vec<Candidate>),
+    Candidates(Vec<PartnerCandidate>),
     /// Sets what the node's owner lends. Initially the node serves without a limit.
     Lend {
         /// Whether it may serve the pieces of other nodes.

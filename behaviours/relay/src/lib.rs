@@ -140,7 +140,7 @@ mod stats;
 mod timed;
 mod used_sequences;
 
-pub use opus_crowd::{Candidate, CrowdStatus, PartnerStatus};
+pub use opus_crowd::{CrowdStatus, PartnerCandidate, PartnerStatus};
 
 pub use crate::{
     bulk::{

@@ -1,6 +1,6 @@
 //! This node's requests: to whom they go, and what follows from answers, refusals and silence.
 
-use std::time::Duration;
+use std::{cmp::Reverse, time::Duration};
 
 use opus_core::{NodeId, Time};
 
@@ -134,7 +134,43 @@ impl Crowd {
             }
         }
         self.timers.requests = None;
+        if self.bulk.is_file() {
+            self.hand_over_last_requests(now);
+        }
         self.request(now);
+    }
+
+    /// At the end of a file, lets idle partners take pieces that wait at much slower ones.
+    fn hand_over_last_requests(&mut self, now: Time) {
+        let is_idle = |(_, partner): &(&NodeId, &Partner)| {
+            partner.supply.requests().is_empty() && partner.supply.is_open(now, 0)
+        };
+        let idle = self.partners.iter().filter(is_idle);
+        let idle: Vec<NodeId> = idle.map(|(&peer, _)| peer).collect();
+
+        for (&tag, flow) in &mut self.flows {
+            if !flow.has_requested_all() {
+                continue;
+            }
+            for peer in &idle {
+                let helper = &self.partners[peer];
+                let Some(offers) = helper.announcement(tag).map(|latest| latest.offers.clone())
+                else {
+                    continue;
+                };
+
+                let busy = self.partners.values_mut();
+                let mut slow: Vec<_> = busy.filter(|partner| partner.supply.is_slow(now)).collect();
+                slow.sort_by_key(|partner| Reverse(partner.supply.cost()));
+
+                let is_offered =
+                    |piece: PieceId| piece.flow == tag && offers.contains(piece.number);
+                let mut slow = slow.into_iter();
+                if let Some(piece) = slow.find_map(|partner| partner.supply.hand_over(is_offered)) {
+                    flow.requested.remove(&piece.number);
+                }
+            }
+        }
     }
 
     /// Cancels the requests for the pieces of `flow` that are `is_needless`.
@@ -201,7 +237,7 @@ impl Crowd {
         } else {
             1
         };
-        let prompt = patience * self.bulk.prompt(partner.rtt);
+        let prompt = patience * self.bulk.prompt(partner.rtt) + partner.request_wait;
         if let Some(took) = partner.supply.on_answer(now, self.bulk, piece, prompt) {
             partner.gave += bytes as u64;
             self.latency = (7 * self.latency + took) / 8;

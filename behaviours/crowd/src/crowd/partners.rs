@@ -105,6 +105,13 @@ impl Crowd {
         }
     }
 
+    /// Sets the time that a message to a partner waits behind pieces, if they share one stream.
+    pub fn set_request_wait(&mut self, peer: NodeId, wait: Duration) {
+        if let Some(partner) = self.partners.get_mut(&peer) {
+            partner.request_wait = wait;
+        }
+    }
+
     /// Ends the partnership with a member that has misbehaved or lost its permit.
     pub fn expel(&mut self, now: Time, peer: NodeId) {
         self.part(now, peer, Avoidance::Failed);

@@ -7,7 +7,7 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, Offence, OverlayId, Time};
-use opus_crowd::{Crowd, CrowdStatus, Message, Step};
+use opus_crowd::{Crowd, CrowdStatus, Message, PartnerStep};
 
 use super::Forward;
 use crate::{
@@ -271,14 +271,15 @@ impl Forward {
                 .iter()
                 .flatten()
                 .any(|key| proof(key, from, me) == stated_proof);
-            (has_key || step == Step::Farewell) && overlay.on_crowd_message(ctx, peer, message)
+            (has_key || step == PartnerStep::Farewell)
+                && overlay.on_crowd_message(ctx, peer, message)
         });
         if accepted == Some(true) {
             return FrameResult::Accepted;
         }
 
         let control = &mut self.peers.get_mut(peer).control;
-        if matches!(step, Step::Greeting { .. }) && control.len() < CONTROL_MAX {
+        if matches!(step, PartnerStep::Greeting { .. }) && control.len() < CONTROL_MAX {
             control.push_back(PendingControl::Farewell(id));
             self.peers.wake(peer);
         }

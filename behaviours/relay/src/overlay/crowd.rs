@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, Time};
-use opus_crowd::{Message, PieceId, Step};
+use opus_crowd::{Message, PartnerStep, PieceId};
 use opus_model::Class;
 
 use super::{
@@ -83,10 +83,11 @@ impl OpenOverlay {
     ) -> bool {
         let link = ctx.peers.get(peer);
         let (now, from, is_local, rtt) = (ctx.now, link.id, link.line.is_none(), link.round_trip());
+        let wait = link.line.as_ref().map(|line| line.control_wait());
         if self.terms.revoked.contains(&from) {
             return false;
         }
-        if matches!(message.step, Step::Greeting { .. }) {
+        if matches!(message.step, PartnerStep::Greeting { .. }) {
             self.ensure_crowd(ctx);
         }
 
@@ -105,6 +106,7 @@ impl OpenOverlay {
         if let Some(rtt) = rtt {
             crowd.set_rtt(from, rtt);
         }
+        crowd.set_request_wait(from, wait.unwrap_or_default());
         crowd.on_message(now, from, is_local, message);
         self.review_windows(ctx);
         true

@@ -260,6 +260,13 @@ impl LineLink {
         (now - at <= FRESH).then_some(queueing)
     }
 
+    /// The time that a control frame waits behind earlier frames. QUIC lets it overtake them.
+    pub(crate) fn control_wait(&self) -> Duration {
+        let waits = self.path.is_none() && !self.is_drained();
+        let reported = self.reported.filter(|_| waits);
+        reported.map_or(Duration::ZERO, |(queueing, _)| queueing)
+    }
+
     /// Whether the last report shows frames that wait in the transport.
     pub(crate) fn has_backlog(&self) -> bool {
         self.backlog >= BACKLOG.0

@@ -5,7 +5,7 @@ use std::time::Duration;
 use opus_apps::Spec;
 use opus_core::{Contact, HomeRouter};
 use opus_overlay::SampledMember;
-use opus_relay::{Candidate, Command, CrowdCommand};
+use opus_relay::{Command, CrowdCommand, PartnerCandidate};
 
 use super::Membership;
 use crate::ctx::{Ctx, Interest};
@@ -26,7 +26,7 @@ impl Membership {
         let reachable = members.into_iter().filter(|member| {
             ctx.is_connected(member.contact.id) || may_reach(&ctx.me, &member.contact)
         });
-        let candidates = reachable.map(|member| Candidate {
+        let candidates = reachable.map(|member| PartnerCandidate {
             contact: member.contact,
             rtt: member.rtt_us.map(|us| Duration::from_micros(us.into())),
         });

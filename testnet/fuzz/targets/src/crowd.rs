@@ -8,8 +8,8 @@ use std::{
 
 use opus_core::{NodeId, Seed, Time, testing::Draw};
 use opus_crowd::{
-    Announcement, Bulk, Candidate, Crowd, FlowNote, Message, Output, PieceId, PieceSet, Standing,
-    Step, StoredPiece,
+    Announcement, Bulk, Crowd, FlowNote, Message, Output, PartnerCandidate, PartnerStep, PieceId,
+    PieceSet, Standing, StoredPiece,
 };
 
 use crate::drive;
@@ -151,7 +151,7 @@ impl CrowdUnderTest {
             }
             _ => {
                 let contacts = draw.contacts(4).into_iter();
-                let candidates = contacts.map(|contact| Candidate { contact, rtt: None });
+                let candidates = contacts.map(|contact| PartnerCandidate { contact, rtt: None });
                 crowd.on_candidates(now, candidates.collect());
             }
         }
@@ -196,12 +196,12 @@ pub(crate) fn message(draw: &mut Draw<'_>, flows: &[u64], first: u64) -> Vec<u8>
     }
 
     let step = match draw.below(16) {
-        0..3 => Step::Greeting {
+        0..3 => PartnerStep::Greeting {
             age: Duration::from_millis(number(draw, 0)),
             is_reply: draw.flag(),
         },
-        3 if draw.flag() => Step::Farewell,
-        _ => Step::Continuing,
+        3 if draw.flag() => PartnerStep::Farewell,
+        _ => PartnerStep::Continuing,
     };
     let standing = Standing {
         serves: draw.share(14),

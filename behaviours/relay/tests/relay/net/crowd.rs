@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use opus_core::Contact;
 use opus_relay::{
-    CROWD_MESSAGE_SEQ, Candidate, Command, Config, CrowdCommand, DiskJob, DiskResult, Event,
-    FrameKind, Header, MemoryDisk,
+    CROWD_MESSAGE_SEQ, Command, Config, CrowdCommand, DiskJob, DiskResult, Event, FrameKind,
+    Header, MemoryDisk, PartnerCandidate,
 };
 
 use super::{Net, OVERLAY, id};
@@ -106,7 +106,7 @@ impl Net {
         if let Event::Hold { contact, .. } = event {
             self.connect(node, contact.id.index() as usize);
         } else if let &Event::Sample { overlay } = event {
-            let candidates = (0..self.nodes.len()).map(|member| Candidate {
+            let candidates = (0..self.nodes.len()).map(|member| PartnerCandidate {
                 contact: Contact::bare(id(member)),
                 rtt: None,
             });

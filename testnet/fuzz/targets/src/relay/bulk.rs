@@ -8,7 +8,7 @@ use std::{hash::DefaultHasher, time::Duration};
 use bytes::Bytes;
 use ed25519_dalek::{Signer, SigningKey};
 use opus_core::{NodeId, Time, testing::Draw};
-use opus_crowd::{Message, Standing, Step};
+use opus_crowd::{Message, PartnerStep, Standing};
 use opus_model::Class;
 use opus_relay::{
     CROWD_MESSAGE_SEQ, Command, Config, FLAG_COMPLETE, FLAG_LAST, Forward, FrameKeys, FrameKind,
@@ -259,7 +259,7 @@ impl Member {
 
     fn greet(&mut self, from: NodeId) {
         let greeting = Message {
-            step: Step::Greeting {
+            step: PartnerStep::Greeting {
                 age: Duration::ZERO,
                 is_reply: false,
             },
