@@ -59,6 +59,9 @@ pub struct Scenario {
     /// Faults of agents. Each gets a run of its own, in place of the drawn faults.
     #[serde(default)]
     pub faulty: Vec<AgentFault>,
+    /// Whether the complete stream is a file of unknown length, whose pieces partners fetch.
+    #[serde(default)]
+    pub has_file: bool,
 }
 
 /// The measurements of one seed.
@@ -130,6 +133,10 @@ impl Scenario {
 
     fn play(&self, plan: &Plan, variant: Variant) -> (WholeOutcome, Vec<Breach>) {
         let recovery = Duration::from_secs(self.recovery_s);
+        let variant = Variant {
+            has_file: self.has_file,
+            ..variant
+        };
         let run = |agents| {
             WholeRun::new(plan, self.owners(plan, variant), variant).play(recovery, agents)
         };

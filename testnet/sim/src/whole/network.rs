@@ -47,6 +47,8 @@ pub(super) struct Variant {
     pub(super) defect: Option<PlantedDefect>,
     /// Omits the [`OwnerPlan`], so that fetch, tunnel and member stay idle.
     pub(super) is_stack_only: bool,
+    /// See [`super::Scenario::has_file`].
+    pub(super) has_file: bool,
 }
 
 /// The simulated nodes, and the history of what was observed at them.
@@ -65,6 +67,7 @@ pub(super) struct WholeNetwork<'a> {
     pub(super) faulty_since: Option<Time>,
     /// Whether all faults have ended.
     pub(super) is_calm: bool,
+    pub(super) has_file: bool,
     defect: Option<PlantedDefect>,
     disks: Vec<Disk>,
     /// The overlay of each of [`App::ALL`].
@@ -111,6 +114,7 @@ impl<'a> WholeNetwork<'a> {
             owners,
             keys,
             defect: variant.defect,
+            has_file: variant.has_file,
             ..Self::with_driver(plan, driver, config)
         }
     }
@@ -128,6 +132,7 @@ impl<'a> WholeNetwork<'a> {
             keys: None,
             faulty_since: None,
             is_calm: false,
+            has_file: false,
             defect: None,
             disks: vec![Disk::default(); plan.nodes.len()],
             overlays: App::ALL.map(|app| overlay_of(app.name(), &owner)),

@@ -101,6 +101,12 @@ impl StreamPrograms {
             return;
         };
         program.state = ProgramState::Attached(att);
+        if network.has_file && (program.app, program.role) == (App::Complete, Role::Source) {
+            let overlay = network.overlay(program.app);
+            network.driver.mutate(program.node, |host, now| {
+                host.begin_file(now, overlay, None);
+            });
+        }
         if program.role == Role::Sink && program.since.is_none() {
             program.since = Some(network.driver.now());
             let (app, node) = (program.app, program.node);

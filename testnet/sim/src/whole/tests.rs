@@ -22,6 +22,7 @@ static SCENARIO: Scenario = Scenario {
     faulty_s: 60,
     recovery_s: 60,
     faulty: Vec::new(),
+    has_file: false,
 };
 
 /// Networks that run faster.
