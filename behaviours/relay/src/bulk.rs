@@ -1,8 +1,9 @@
 //! Bulk data: files and large streams, which members fetch from their partners as *pieces*.
 //!
 //! [`opus_crowd::Crowd`] decides who sends which piece to whom. These modules connect it to the
-//! links and flows: `piece` is the format, `partners` the crowd of one overlay, and `disk` the
-//! jobs for the driver. `complete::file` and `timed::pieces` store the pieces.
+//! links and flows: `piece` is the format, `partners` the crowd of one overlay, `requests` its
+//! effects, and `disk` the jobs for the driver. `complete::file` and `timed::pieces` store the
+//! pieces.
 //!
 //! The tree still pushes every frame that a neighbour cannot fetch: frames that are no pieces, and
 //! all frames for a released node.
@@ -10,3 +11,4 @@
 pub(crate) mod disk;
 pub(crate) mod partners;
 pub(crate) mod piece;
+mod requests;

@@ -7,42 +7,42 @@
 //! the tree, so that all nodes can evict stable frames.
 //!
 //! This file receives and forwards frames. `sinks` delivers them, `repair` exchanges control
-//! frames with neighbours, `holds` handles lost children, and `source` applies back-pressure.
+//! frames with neighbours, and `role` applies back-pressure and handles edges and lost children.
 
 mod activity;
 mod cursor;
 mod downstream;
 pub(crate) mod file;
-mod holds;
 mod opening;
 mod repair;
 mod retention;
 pub(crate) mod ring;
+mod role;
 mod seek;
 mod send_window;
 mod sinks;
-mod source;
+mod state;
 
 use bytes::BytesMut;
-use opus_core::{NodeId, Offence, Time};
+use opus_core::{Offence, Time};
 
+pub(crate) use self::state::Role;
 use self::{
     cursor::Cursor,
     downstream::{Downstream, Presence},
-    file::{SharedFile, Spools},
-    opening::Opening,
+    file::FlowFiles,
     retention::{evict, memory, shared_space, slots_max, space},
     ring::{Inserted, Ring, RingEntry},
+    state::{GapState, LastDigest, SourceEnds, SourceWindow, StartBounds, Upstream},
 };
 use crate::{
     bulk::piece,
     command::FrameResult,
     context::{Ctx, Timer},
     flow::FlowName,
-    header::{BODY_BYTES, FLAG_LAST, Header, Hop, rewrite},
+    header::{BODY_BYTES, FLAG_LAST, Header, Hop, is_piece, rewrite},
     peer::PeerIndex,
-    predecessor::Statement,
-    segments::{Segments, incarnation, incarnation_start},
+    segments::{incarnation, incarnation_start},
     sink::LocalSink,
     stats::{FlowProgress, FlowStats},
 };
@@ -52,106 +52,6 @@ const EVICT_EVERY: u64 = 8;
 /// Frames that a reader loads from the disk at once.
 const READ_AHEAD: u64 = 8;
 
-/// This node's role in a flow.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Role {
-    /// Frames arrive from one upstream neighbour.
-    Relay,
-    /// Frames originate from a local application.
-    Source,
-    /// The flow belongs to a former source, so any neighbour may supply frames.
-    Former,
-    /// This node is the root of a group and knows no way to the sender, so it serves what it has.
-    Origin,
-}
-
-/// An upstream neighbour, which sends frames and receives digests.
-#[derive(Debug)]
-struct Upstream {
-    id: NodeId,
-    peer: PeerIndex,
-    /// Whether a top has arrived since it became the parent.
-    confirmed: bool,
-    segments: Segments,
-    start: Option<u64>,
-    /// Our position as echoed in its last top.
-    echoed_position: Option<u64>,
-    /// Hop sequence number of its last top, to detect reordered ones.
-    last_hop: Option<u32>,
-    /// Whether a digest is in its control queue.
-    digest_queued: bool,
-    /// Whether its last digest limited it to a credit.
-    is_limited: bool,
-    /// Digests sent since its last top.
-    unanswered: u32,
-    /// Ticks to wait before repeating an unanswered digest.
-    backoff_ticks: u32,
-}
-
-impl Upstream {
-    fn new(id: NodeId, peer: PeerIndex) -> Self {
-        Self {
-            id,
-            peer,
-            confirmed: false,
-            segments: Segments::default(),
-            start: None,
-            echoed_position: None,
-            last_hop: None,
-            digest_queued: false,
-            is_limited: false,
-            unanswered: 0,
-            backoff_ticks: 0,
-        }
-    }
-}
-
-/// Contents of the last digest sent.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct LastDigest {
-    position: Option<u64>,
-    requested_start: Option<u64>,
-    acked: u64,
-    stable: u64,
-    /// Number of descendants listed.
-    branches: usize,
-}
-
-/// Send window of a complete flow at its source.
-#[derive(Clone, Copy, Debug, Default)]
-struct SourceWindow {
-    /// Bytes of frames after the stable position.
-    bytes: usize,
-    /// Whether `send` refused frames, so that the application awaits `Event::WindowOpen`.
-    blocked: bool,
-    /// When the first frame was sent that followed an empty ring.
-    started: Time,
-    opening: Opening,
-}
-
-/// State of gap reports.
-#[derive(Clone, Copy, Debug, Default)]
-struct GapState {
-    /// Whether the gap timer is set.
-    is_set: bool,
-    /// Whether the gap timer sends a digest even without a gap.
-    digest_due: bool,
-    /// The position at the last tick, and for how many ticks a gap has kept it there.
-    stuck: (u64, u32),
-    /// Whether the way upstream ends at a [`Role::Origin`]. The ring then skips what the tree
-    /// lacks, so that new sinks are served, but a sink that misses those frames awaits them.
-    is_detached: bool,
-}
-
-/// The ends of the source's streams, as it has announced them.
-#[derive(Debug, Default)]
-struct SourceEnds {
-    /// The statement of the latest incarnation that has made one.
-    statement: Option<Statement>,
-    /// The source's next sequence number when its program last stopped. A crash leaves it unset.
-    stopped_at: Option<u64>,
-}
-
 /// State of one complete flow at this node.
 #[derive(Debug)]
 pub(crate) struct Complete {
@@ -159,15 +59,11 @@ pub(crate) struct Complete {
     ring: Ring,
     /// Stable position, announced by the parent or computed at the source.
     stable: u64,
-    /// Lower bound for rewinds: earlier frames are unavailable upstream too.
-    rewind_min: u64,
+    bounds: StartBounds,
     links: Vec<Downstream>,
     cursors: Vec<Cursor>,
     upstreams: Vec<Upstream>,
     last_digest: LastDigest,
-    /// Earliest start that any parent has promised while the flow has no position. A later parent
-    /// must honour it.
-    promised: Option<u64>,
     ends: SourceEnds,
     gap: GapState,
     pub(crate) role: Role,
@@ -175,17 +71,7 @@ pub(crate) struct Complete {
     pub(crate) stats: FlowStats,
     /// Bytes of `ring` included in the node's total.
     counted_bytes: usize,
-    /// The latest file.
-    file: Option<Box<SharedFile>>,
-    spools: Spools,
-    /// One past the last frame that is no piece. Children cannot fetch the frames before it.
-    pushed_end: u64,
-    /// The highest piece in the ring; 0 if there is none.
-    last_piece: u64,
-    /// The crowd knows that the frames before this one are gone.
-    crowd_first: u64,
-    /// Whether the wait for the piece at the position has ended.
-    is_piece_lost: bool,
+    files: FlowFiles,
 }
 
 impl Complete {
@@ -194,24 +80,18 @@ impl Complete {
             name,
             ring: Ring::default(),
             stable: 0,
-            rewind_min: 0,
+            bounds: StartBounds::default(),
             links: Vec::new(),
             cursors: Vec::new(),
             upstreams: Vec::new(),
             last_digest: LastDigest::default(),
-            promised: None,
             ends: SourceEnds::default(),
             gap: GapState::default(),
             role: Role::Relay,
             window: SourceWindow::default(),
             stats: FlowStats::default(),
             counted_bytes: 0,
-            file: None,
-            spools: Spools::default(),
-            pushed_end: 0,
-            last_piece: 0,
-            crowd_first: 0,
-            is_piece_lost: false,
+            files: FlowFiles::new(name),
         }
     }
 
@@ -266,11 +146,12 @@ impl Complete {
         }
         self.stats.bytes += bytes as u64;
         self.stats.frames += 1;
-        self.on_pushed(ctx, header.seq);
-        if self.file.is_some() {
+        self.files.on_pushed(ctx, header.seq);
+        if self.files.latest.is_some() {
             let payload = bytes.saturating_sub(ctx.policy.trailer_bytes());
-            self.on_file_frame(ctx, header.seq, payload, header.flags & FLAG_LAST != 0);
-            self.spool(ctx, header.seq);
+            self.files
+                .on_file_frame(ctx, header.seq, payload, header.flags & FLAG_LAST != 0);
+            self.files.spool(&mut self.ring, ctx, header.seq);
         }
         if self.ring.has_gap() {
             self.skip_what_is_gone(ctx);
@@ -290,7 +171,7 @@ impl Complete {
     fn slots_for(&self, ctx: &Ctx<'_>, seq: u64) -> usize {
         if self.has_pieces() && self.ring.first().map(incarnation) == Some(incarnation(seq)) {
             let held = self.ring.slots() + slots_max(&self.ring, ctx);
-            return self.file_of(seq).map_or(held, |_| file::SLOTS_MAX);
+            return self.files.file_of(seq).map_or(held, |_| file::SLOTS_MAX);
         }
         slots_max(&self.ring, ctx)
     }
@@ -414,7 +295,7 @@ impl Complete {
     }
 
     fn skip_to(&mut self, ctx: &mut Ctx<'_>, first: u64) {
-        self.rewind_min = first;
+        self.bounds.rewind_min = first;
         self.ring.jump(first);
         self.queue_tops(ctx);
     }
@@ -425,14 +306,15 @@ impl Complete {
         // A receiver from before a restart of the source needs all frames since then.
         let seq = seq.max(self.ring.first().map_or(0, incarnation_start));
         let slots = self
+            .files
             .file_of(seq)
             .map_or(slots_max(&self.ring, ctx), |_| file::SLOTS_MAX);
         let is_rewound = self.ring.first().is_some_and(|first| seq < first)
-            && seq >= self.rewind_min
+            && seq >= self.bounds.rewind_min
             && matches!(self.role, Role::Relay | Role::Former)
             && self.ring.rewind(seq, slots);
         if is_rewound {
-            self.drop_far_ahead(ctx);
+            self.files.drop_far_ahead(&mut self.ring, ctx);
             self.count_bytes(ctx);
             self.queue_digests(ctx);
             ctx.arm_tick();
@@ -446,7 +328,7 @@ impl Complete {
         let position = self
             .ring
             .position()
-            .filter(|&next| !self.expects_piece(next))?;
+            .filter(|&next| !self.files.expects_piece(next))?;
         let up = match from {
             Some(from) => self.upstreams.iter().find(|up| up.peer == from),
             None => self.upstreams.first(),
@@ -483,8 +365,10 @@ impl Complete {
 
     /// The end of the frames that all children get from this node.
     fn pushed_end(&self) -> u64 {
-        if self.has_held_pieces() {
-            self.pushed_end.max(self.ring.current_first().unwrap_or(0))
+        if self.files.has_held_pieces(&self.ring) {
+            self.files
+                .pushed_end
+                .max(self.ring.current_first().unwrap_or(0))
         } else {
             u64::MAX
         }
@@ -503,7 +387,7 @@ impl Complete {
             return false;
         };
         let may_lack_key =
-            ctx.former_key.is_some() && !link.has_former_key && self.role != Role::Former;
+            ctx.keys.former.is_some() && !link.has_former_key && self.role != Role::Former;
         while let Some((seq, again)) = link.next(&self.ring, pushed_end) {
             if out.len() >= budget {
                 return true;
@@ -514,7 +398,7 @@ impl Complete {
             if !entry.is_resident() {
                 link.window.is_queued = false;
                 (seq..seq + READ_AHEAD).for_each(|seq| self.load(ctx, seq));
-                self.on_file_requested(ctx);
+                self.files.on_file_requested(self.role, ctx);
                 return false;
             }
             let hop = Hop {
@@ -524,8 +408,8 @@ impl Complete {
                 limit: entry.hop_limit,
                 flags: entry.delay_bound.hop_flags(),
             };
-            let copy = if piece::is_piece(&entry.frame) {
-                Some(piece::to_frame(&ctx.key, &entry.frame))
+            let copy = if is_piece(&entry.frame) {
+                Some(piece::to_frame(&ctx.keys.current, &entry.frame))
             } else if may_lack_key {
                 ctx.under_current_key(&entry.frame, entry.age(ctx.now))
             } else {
@@ -554,6 +438,7 @@ impl Complete {
         for link in &self.links {
             // A child may get a file from its partners although this ring has dropped it.
             let kept = self
+                .files
                 .file_of(link.ack.saturating_add(1))
                 .filter(|_| link.pulls);
             acked = acked.min(link.acked(kept.map_or(first, |kept| kept.min(first))));
@@ -576,11 +461,11 @@ impl Complete {
     pub(crate) fn evict_stable(&mut self, ctx: &mut Ctx<'_>) {
         let acked = self.stable.min(self.acked().unwrap_or(0));
         let others = *ctx.ring_bytes - self.counted_bytes;
-        let kept_from = self.kept_from();
+        let kept_from = self.files.kept_from();
         if evict(&mut self.ring, ctx, acked, kept_from, others) && ctx.policy.keep_for.is_some() {
-            self.rewind_min = self.rewind_min.max(self.ring.first().unwrap_or(0));
+            self.bounds.rewind_min = self.bounds.rewind_min.max(self.ring.first().unwrap_or(0));
         }
-        if self.file.is_some() || self.last_piece > 0 {
+        if self.files.latest.is_some() || self.files.last_piece > 0 {
             self.evict_files(ctx, acked);
         }
         self.count_bytes(ctx);
@@ -621,7 +506,7 @@ impl Complete {
     pub(crate) fn close(&mut self, ctx: &mut Ctx<'_>) {
         *ctx.ring_bytes -= self.counted_bytes;
         self.counted_bytes = 0;
-        self.close_files(ctx);
+        self.files.close_files(ctx);
         ctx.timers.clear(Timer::Gap(self.name.at));
     }
 

@@ -111,8 +111,6 @@ pub(crate) struct Ctx<'a> {
     pub(crate) tags: &'a FlowTags,
     /// The overlay's crowd, once it has had bulk or a greeting.
     pub(crate) partners: &'a mut Option<Box<Partners>>,
-    /// The rate at which the line takes pieces, bytes per second.
-    pub(crate) piece_rate: u64,
     pub(crate) peers: &'a mut Peers,
     pub(crate) out: &'a mut Outputs,
     pub(crate) timers: &'a mut Timers<Timer>,
@@ -122,18 +120,30 @@ pub(crate) struct Ctx<'a> {
     pub(crate) ring_bytes: &'a mut usize,
     /// Bytes of kept frames that each flow may hold when memory is short.
     pub(crate) keep_share: usize,
-    /// Whether frames wait for this node's line. Repeats would then only displace other frames.
-    pub(crate) is_line_full: bool,
     /// This node's parent in the overlay.
     pub(crate) parent: Option<PeerIndex>,
     /// The overlay's delivery policy.
     pub(crate) policy: Policy,
-    /// Key of the overlay's frame tags.
-    pub(crate) key: [u8; 32],
-    /// The previous key, which is still accepted.
-    pub(crate) former_key: Option<[u8; 32]>,
-    /// When `key` replaced it.
-    pub(crate) rekeyed_at: Time,
+    pub(crate) keys: TagKeys,
+    pub(crate) line: LineLoad,
+}
+
+/// The keys of an overlay's frame tags.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TagKeys {
+    pub(crate) current: [u8; 32],
+    /// The previous key, still needed for a former source's frames in flight, and when it was
+    /// replaced.
+    pub(crate) former: Option<([u8; 32], Time)>,
+}
+
+/// The state of this node's line.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LineLoad {
+    /// The rate at which the line takes pieces, bytes per second.
+    pub(crate) piece_rate: u64,
+    /// Whether frames wait for this node's line. Repeats would then only displace other frames.
+    pub(crate) is_full: bool,
 }
 
 impl Ctx<'_> {
@@ -179,19 +189,20 @@ impl Ctx<'_> {
     /// verified the signature instead.
     pub(crate) fn is_authentic(&self, frame: &[u8]) -> bool {
         self.policy.is_signed
-            || is_authentic(&self.key, frame)
+            || is_authentic(&self.keys.current, frame)
             || self
-                .former_key
+                .keys
+                .former
                 .as_ref()
-                .is_some_and(|key| is_authentic(key, frame))
+                .is_some_and(|(key, _)| is_authentic(key, frame))
     }
 
     /// A copy of `frame` under the current key, if it is of this `age` and has the previous one.
     /// A neighbour that joined since the change would take the original for a forgery.
     pub(crate) fn under_current_key(&self, frame: &[u8], age: Duration) -> Option<Bytes> {
-        let former = self.former_key.as_ref()?;
-        let may_have_it = age + config::GRACE >= self.now - self.rekeyed_at;
-        may_have_it.then(|| resealed(former, &self.key, frame))?
+        let (former, rekeyed_at) = self.keys.former.as_ref()?;
+        let may_have_it = age + config::GRACE >= self.now - *rekeyed_at;
+        may_have_it.then(|| resealed(former, &self.keys.current, frame))?
     }
 
     /// Queues a control frame for `peer`. Returns `false` if its channel is down.

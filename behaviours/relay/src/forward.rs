@@ -6,14 +6,15 @@ use bytes::{Bytes, BytesMut};
 use opus_core::{Deadline, NodeId, Offence, OverlayId, Time, Timers};
 
 use self::early::EarlyFrames;
+pub use self::transmit::{ParallelBatch, Purpose};
 use crate::{
     command::{Command, Delivery, Event, FrameResult, Notice},
     config::{self, Config},
-    context::{Ctx, FlowTags, Outputs, Timer},
-    flow::{FlowId, FlowRef},
-    header::{BODY_BYTES, FLAG_PIECE, FLAG_PULLS, FrameKind, Header, is_parallel},
+    context::{Ctx, FlowTags, LineLoad, Outputs, Timer},
+    flow::FlowId,
+    header::BODY_BYTES,
     line::LineMeter,
-    overlay::{OpenOverlay, STREAMS, failover::wire::EDGE_TAG, senders::DELISTED_MAX},
+    overlay::{OpenOverlay, STREAMS, senders::DELISTED_MAX},
     peer::{PeerIndex, table::Peers},
     sink::start::Starts,
     source::{SendError, SendOptions, SentBatch},
@@ -21,11 +22,8 @@ use crate::{
     used_sequences::UsedSequences,
 };
 
-pub use self::transmit::{ParallelBatch, Purpose};
-
 mod crowd;
 mod early;
-mod line;
 mod receive;
 mod tables;
 mod transmit;
@@ -49,13 +47,20 @@ pub struct Forward {
     out: Outputs,
     timers: Timers<Timer>,
     ticking: bool,
-    ring_bytes: usize,
-    /// Each flow's share of the memory for kept frames, as of the last sweep.
-    keep_share: usize,
+    memory: BufferMemory,
     early: EarlyFrames,
     line: LineMeter,
     /// See [`Self::piece_bytes`].
     piece_bytes: u64,
+}
+
+/// The memory of all buffers.
+#[derive(Debug)]
+struct BufferMemory {
+    /// Bytes in all retransmission buffers.
+    ring_bytes: usize,
+    /// Each flow's share of the memory for kept frames, as of the last sweep.
+    keep_share: usize,
 }
 
 /// The local sinks.
@@ -82,8 +87,10 @@ impl Forward {
             out: Outputs::default(),
             timers: Timers::new(3 + 3 * config.overlays_max + 6 * flows),
             ticking: false,
-            ring_bytes: 0,
-            keep_share: usize::MAX,
+            memory: BufferMemory {
+                ring_bytes: 0,
+                keep_share: usize::MAX,
+            },
             early: EarlyFrames::default(),
             line: LineMeter::default(),
             piece_bytes: 0,
@@ -180,80 +187,6 @@ impl Forward {
             self.peers.release(at);
             self.reconnect_crowds(now, peer);
         }
-    }
-
-    /// Handles a frame from `from`. `frame` excludes the length field.
-    pub fn on_frame(&mut self, now: Time, from: NodeId, frame: Bytes) -> FrameResult {
-        let Some(peer) = self.peers.find(from).filter(|&at| self.peers.get(at).up) else {
-            return FrameResult::Dropped;
-        };
-        let Ok(header) = Header::read(&frame) else {
-            return self.offence(from, Offence::Malformed);
-        };
-        let hop_seq = (!is_parallel(&frame)).then_some(header.hop_seq);
-        let transit =
-            self.peers
-                .get_mut(peer)
-                .on_hop(now, config::GAP_DELAY, hop_seq, header.hop_clock);
-        if header.kind != FrameKind::Data {
-            self.peers.get_mut(peer).pulls |= header.flags & FLAG_PULLS != 0;
-        } else if header.flags & FLAG_PIECE != 0 {
-            self.doubt_clock(now, peer, transit);
-            return self.on_piece(now, peer, &header, frame, transit);
-        }
-        if header.flow == EDGE_TAG && header.kind == FrameKind::Top {
-            let result = self.on_line_frame(now, peer, &header, &frame);
-            let result = result.or_else(|| self.on_bulk_frame(now, peer, &header, &frame));
-            return result.unwrap_or_else(|| self.on_keepalive(now, peer, &header, &frame));
-        }
-        let Some((at, may_send)) = self.may_send(now, peer, &header) else {
-            self.early.keep(now, from, &header, frame, transit);
-            return FrameResult::Dropped;
-        };
-        if !may_send {
-            if self.peers.get_mut(peer).keeps_straying(now) {
-                return self.offence(from, Offence::Protocol);
-            }
-            self.early.keep(now, from, &header, frame, transit);
-            return FrameResult::Dropped;
-        }
-        self.doubt_clock(now, peer, transit);
-        self.dispatch_frame(now, at, peer, &header, frame, transit)
-    }
-
-    /// Looks up a frame's flow and whether `peer` may send it. `None` means that the frame is
-    /// unusable here, through no fault of the sender.
-    fn may_send(&self, now: Time, peer: PeerIndex, header: &Header) -> Option<(FlowRef, bool)> {
-        let &at = self.tags.get(&header.flow)?;
-        let overlay = self.overlays[at.overlay as usize].as_ref()?;
-        Some((at, overlay.may_send(now, at, peer, header)?))
-    }
-
-    /// Dispatches a frame from a permitted sender. `transit` is its time on the last link.
-    fn dispatch_frame(
-        &mut self,
-        now: Time,
-        at: FlowRef,
-        peer: PeerIndex,
-        header: &Header,
-        frame: Bytes,
-        transit: Duration,
-    ) -> FrameResult {
-        if header.epoch != 0 {
-            self.request_lost(now, at, peer);
-        }
-        let verdict = match header.kind {
-            FrameKind::Data => self.with_slot(now, at.overlay, |overlay, ctx| {
-                overlay.on_data(ctx, at, peer, header, frame, transit)
-            }),
-            FrameKind::Digest => return self.on_digest(now, at, peer, header, &frame),
-            FrameKind::Top => return self.on_top(now, at, peer, header, &frame),
-            FrameKind::Ack | FrameKind::Cannot | FrameKind::Nack => {
-                return self.on_reply(now, at, peer, header, &frame);
-            }
-            FrameKind::Parity => None,
-        };
-        verdict.unwrap_or(FrameResult::Dropped)
     }
 
     /// Appends length-prefixed frames for `peer` until `out` holds at least `budget` bytes or the
@@ -511,7 +444,7 @@ impl Forward {
 
     /// Bytes in all retransmission buffers.
     pub fn ring_bytes(&self) -> usize {
-        self.ring_bytes
+        self.memory.ring_bytes
     }
 
     /// Whether a frame channel to `peer` is up.
@@ -553,20 +486,20 @@ impl Forward {
             me: self.me,
             tags: &self.tags,
             partners: &mut partners,
-            piece_rate,
             config: &self.config,
             peers: &mut self.peers,
             out: &mut self.out,
             timers: &mut self.timers,
             ticking: &mut self.ticking,
-            ring_bytes: &mut self.ring_bytes,
-            keep_share: self.keep_share,
-            is_line_full: self.line.is_full(now),
-            parent: overlay.parent,
+            ring_bytes: &mut self.memory.ring_bytes,
+            keep_share: self.memory.keep_share,
+            line: LineLoad {
+                piece_rate,
+                is_full: self.line.is_full(now),
+            },
+            parent: overlay.edges.parent,
             policy: overlay.policy,
-            key: overlay.keys.current,
-            former_key: overlay.keys.former.map(|(key, _)| key),
-            rekeyed_at: overlay.keys.former.map_or(Time::ZERO, |(_, at)| at),
+            keys: overlay.keys,
         };
         let result = act(overlay, &mut ctx);
 
@@ -602,7 +535,7 @@ impl Forward {
             }
         }
         let keeps = |overlay: &OpenOverlay| overlay.policy.keep_for.is_some();
-        if self.ring_bytes > 0 && self.overlays.iter().flatten().any(keeps) {
+        if self.memory.ring_bytes > 0 && self.overlays.iter().flatten().any(keeps) {
             self.timers.set_earliest(Timer::Sweep, now + SWEEP_INTERVAL);
         }
         if any_busy && !self.ticking {
@@ -620,7 +553,7 @@ impl Forward {
             let swept = self.with_slot(now, slot, |overlay, ctx| overlay.sweep(ctx, before));
             keeping += swept.unwrap_or(0);
         }
-        self.keep_share = self.config.buffers.total_bytes / 2 / keeping.max(1);
+        self.memory.keep_share = self.config.buffers.total_bytes / 2 / keeping.max(1);
         if keeping > 0 {
             self.timers.set(Timer::Sweep, now + SWEEP_INTERVAL);
         }

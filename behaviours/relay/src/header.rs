@@ -13,8 +13,6 @@ use aegis::aegis256::Aegis256Mac;
 use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, OverlayId, Time};
 
-use crate::bulk::piece::is_piece;
-
 /// Maximum size of a payload.
 pub(crate) const PAYLOAD_MAX: usize = 64 * 1024;
 /// Bytes that follow the payload of a signed frame.
@@ -288,6 +286,11 @@ pub(crate) fn data_of(head: &[u8; HEADER_BYTES]) -> (usize, Option<u64>) {
 pub(crate) fn delivery_flags(body: &[u8]) -> u8 {
     // Each of these flags is one bit lower in a delivery than in the header.
     body[18] >> 1 & (DELIVERY_LAST | DELIVERY_DUPLICATE | DELIVERY_MORE | DELIVERY_CONTINUED)
+}
+
+/// Whether the frame `body`, which must hold a whole header, is a piece.
+pub(crate) fn is_piece(body: &[u8]) -> bool {
+    u16::from_le_bytes([body[18], body[19]]) & FLAG_PIECE != 0
 }
 
 /// Whether `body`, which must hold a whole header, has [`FLAG_MIDSTREAM`].

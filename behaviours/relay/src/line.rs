@@ -169,7 +169,7 @@ impl LineMeter {
     pub(crate) fn start_trial(&mut self, now: Time, peers: &mut Peers) {
         let neighbours = peers
             .measured()
-            .filter(|(_, peer, link)| peer.edges > 0 && link.answers());
+            .filter(|(_, peer, link)| peer.users.edges > 0 && link.answers());
         let chosen = neighbours.min_by_key(|(_, _, link)| link.carries_frames(now));
         if let Some((at, ..)) = chosen {
             let enough = self.estimator.acked() + FIRST_TRIAL_BYTES;
@@ -285,7 +285,7 @@ impl LineMeter {
                 .measured()
                 .filter(|(at, _, link)| !link.is_mute() && !self.links.contains(at));
             let mut free: Vec<_> = free
-                .map(|(at, peer, link)| (!link.answers(), peer.edges == 0, at))
+                .map(|(at, peer, link)| (!link.answers(), peer.users.edges == 0, at))
                 .collect();
             free.sort_unstable();
             self.links

@@ -8,17 +8,17 @@ use opus_model::Class;
 
 pub(crate) use self::flows::STREAMS;
 use self::{
-    crowd::CrowdTerms,
     failover::Failover,
     flows::{Flow, SourceFlows, close_stream},
     mesh::Mesh,
     signed::SignatureGates,
+    terms::CrowdTerms,
 };
 use crate::{
     bulk::partners::Partners,
     complete::{Complete, Role},
     config,
-    context::Ctx,
+    context::{Ctx, TagKeys},
     flow::{FlowId, FlowName, FlowRef},
     header::wire_tag,
     peer::PeerIndex,
@@ -32,10 +32,10 @@ mod dispatch;
 pub(crate) mod failover;
 pub(crate) mod flows;
 mod mesh;
-mod plans;
 mod programs;
 pub(crate) mod senders;
 mod signed;
+mod terms;
 
 /// State of one open overlay.
 #[derive(Debug)]
@@ -44,13 +44,7 @@ pub(crate) struct OpenOverlay {
     pub(crate) class: Class,
     pub(crate) keys: TagKeys,
     slot: u16,
-    pub(crate) parent: Option<PeerIndex>,
-    /// The previous parent, and the end of its grace period.
-    previous: Option<(PeerIndex, Time)>,
-    /// Children in the order of [`crate::Command::Edges`].
-    pub(crate) children: Vec<PeerIndex>,
-    /// Parent and children: the targets of timed frames.
-    neighbours: Vec<PeerIndex>,
+    pub(crate) edges: TreeEdges,
     /// `STREAMS` source slots, followed by one slot per sender of a multi-sender overlay.
     pub(crate) streams: Vec<Option<SourceFlows>>,
     /// The slot of the current source.
@@ -67,13 +61,16 @@ pub(crate) struct OpenOverlay {
     terms: CrowdTerms,
 }
 
-/// The keys of an overlay's frame tags.
-#[derive(Debug)]
-pub(crate) struct TagKeys {
-    pub(crate) current: [u8; 32],
-    /// The previous key, still needed for a former source's frames in flight, and when it was
-    /// replaced.
-    pub(crate) former: Option<([u8; 32], Time)>,
+/// This node's edges in the overlay's tree.
+#[derive(Debug, Default)]
+pub(crate) struct TreeEdges {
+    pub(crate) parent: Option<PeerIndex>,
+    /// The previous parent, and the end of its grace period.
+    previous: Option<(PeerIndex, Time)>,
+    /// Children in the order of [`crate::Command::Edges`].
+    pub(crate) children: Vec<PeerIndex>,
+    /// Parent and children: the targets of timed frames.
+    neighbours: Vec<PeerIndex>,
 }
 
 impl OpenOverlay {
@@ -92,10 +89,7 @@ impl OpenOverlay {
                 former: None,
             },
             slot,
-            parent: None,
-            previous: None,
-            children: Vec::new(),
-            neighbours: Vec::new(),
+            edges: TreeEdges::default(),
             streams: vec![None, None],
             current: 0,
             mesh: None,
@@ -143,7 +137,12 @@ impl OpenOverlay {
             failover.close(ctx);
         } else {
             let mut failover = Failover::new(ctx.now, self.id, self.slot);
-            failover.set_edges(ctx, &self.neighbours, self.parent, &mut self.streams);
+            failover.set_edges(
+                ctx,
+                &self.edges.neighbours,
+                self.edges.parent,
+                &mut self.streams,
+            );
             self.failover = Some(Box::new(failover));
         }
         let mesh = self.mesh.take();
@@ -160,19 +159,21 @@ impl OpenOverlay {
         let is_former = self.streams[stream]
             .as_ref()
             .is_some_and(|s| s.retired.is_some());
-        self.parent == Some(peer)
+        self.edges.parent == Some(peer)
             || self
+                .edges
                 .previous
                 .is_some_and(|(previous, until)| previous == peer && now < until)
-            || (is_former && self.children.contains(&peer))
+            || (is_former && self.edges.children.contains(&peer))
     }
 
     /// Whether `peer` may send any frame of a sender's flow.
     fn is_group_neighbour(&self, now: Time, peer: PeerIndex) -> bool {
         let follows_tree = self.class == Class::Complete || self.failover.is_some();
         let is_previous = |(previous, until)| previous == peer && now < until;
-        let is_in_tree =
-            || self.neighbours.contains(&peer) || self.previous.is_some_and(is_previous);
+        let is_in_tree = || {
+            self.edges.neighbours.contains(&peer) || self.edges.previous.is_some_and(is_previous)
+        };
         self.is_meshed(now, peer) || (follows_tree && is_in_tree())
     }
 
@@ -190,7 +191,7 @@ impl OpenOverlay {
         let is_former = self.streams[stream]
             .as_ref()
             .is_some_and(|s| s.retired.is_some());
-        self.children.contains(&peer) || (is_former && self.parent == Some(peer))
+        self.edges.children.contains(&peer) || (is_former && self.edges.parent == Some(peer))
     }
 
     /// Returns the flow at `at`, creating it if its source is known.
@@ -206,7 +207,7 @@ impl OpenOverlay {
                 flow.add_sink(ctx, sink);
             }
             stream.flows[at.flow as usize] = Some(flow);
-            self.orient(ctx, at, self.parent);
+            self.orient(ctx, at, self.edges.parent);
             let stream = self.streams[at.stream as usize].as_mut()?;
             let flow = stream.flows[at.flow as usize].as_mut()?;
             flow.distribute(ctx, &mut self.sinks);
@@ -257,7 +258,7 @@ impl OpenOverlay {
         match (&self.failover, &self.mesh) {
             (Some(failover), _) => failover.targets(),
             (None, Some(mesh)) if Self::is_mesh_slot(stream) => mesh.neighbours(),
-            (None, _) => &self.neighbours,
+            (None, _) => &self.edges.neighbours,
         }
     }
 
@@ -275,9 +276,12 @@ impl OpenOverlay {
                 .collect()
         };
         if former {
-            return (named(&self.neighbours), named(&self.neighbours));
+            return (named(&self.edges.neighbours), named(&self.edges.neighbours));
         }
-        (named(self.parent.as_slice()), named(&self.children))
+        (
+            named(self.edges.parent.as_slice()),
+            named(&self.edges.children),
+        )
     }
 
     /// Replaces the tree edges.
@@ -287,34 +291,41 @@ impl OpenOverlay {
         parent: Option<NodeId>,
         children: &[NodeId],
     ) {
-        let before = std::mem::take(&mut self.neighbours);
+        let before = std::mem::take(&mut self.edges.neighbours);
         let config = ctx.config;
         let parent = parent.and_then(|id| ctx.peers.intern(id, config));
-        if let Some(old) = self.parent.filter(|_| self.parent != parent) {
-            self.previous = Some((old, ctx.now + config::GRACE));
+        if let Some(old) = self.edges.parent.filter(|_| self.edges.parent != parent) {
+            self.edges.previous = Some((old, ctx.now + config::GRACE));
         }
-        self.parent = parent;
-        self.children.clear();
+        self.edges.parent = parent;
+        self.edges.children.clear();
         for &child in children.iter().take(config::CHILDREN_MAX) {
             if let Some(peer) = ctx.peers.intern(child, config)
                 && parent != Some(peer)
-                && !self.children.contains(&peer)
+                && !self.edges.children.contains(&peer)
             {
-                self.children.push(peer);
+                self.edges.children.push(peer);
             }
         }
-        self.neighbours = self.parent.iter().chain(&self.children).copied().collect();
-        for &peer in &self.neighbours {
+        self.edges.neighbours = self
+            .edges
+            .parent
+            .iter()
+            .chain(&self.edges.children)
+            .copied()
+            .collect();
+        for &peer in &self.edges.neighbours {
             ctx.peers.add_edge(peer);
         }
         self.connect(ctx);
         self.renew_served(ctx);
         self.wake_kept(ctx);
         if let Some(failover) = &mut self.failover {
-            failover.set_edges(ctx, &self.neighbours, parent, &mut self.streams);
+            failover.set_edges(ctx, &self.edges.neighbours, parent, &mut self.streams);
         } else {
             let is_new = |child: &PeerIndex| !before.contains(child);
-            let added: Vec<PeerIndex> = self.children.iter().copied().filter(is_new).collect();
+            let added: Vec<PeerIndex> =
+                self.edges.children.iter().copied().filter(is_new).collect();
             self.send_recent(ctx, &added);
         }
         // Release last, when no flow refers to these indices any more.
@@ -362,12 +373,12 @@ impl OpenOverlay {
             self.on_mesh_channel_down(ctx, peer);
         } else if let Some(failover) = &mut self.failover {
             failover.request_holdings(ctx, peer);
-        } else if self.children.contains(&peer) {
+        } else if self.edges.children.contains(&peer) {
             self.send_recent(ctx, &[peer]);
         } else if self.is_meshed(ctx.now, peer) {
             self.each_mesh_flow(|flow| flow.send_recent(ctx, peer));
         }
-        if self.parent == Some(peer) {
+        if self.edges.parent == Some(peer) {
             self.renew_served(ctx);
             self.wake_kept(ctx);
         }
@@ -376,7 +387,7 @@ impl OpenOverlay {
     /// Lets timed flows fetch kept frames from a new or reconnected parent.
     fn wake_kept(&mut self, ctx: &mut Ctx<'_>) {
         if self.class != Class::Complete {
-            ctx.parent = self.parent;
+            ctx.parent = self.edges.parent;
             self.distribute(ctx);
         }
     }
@@ -464,7 +475,7 @@ impl OpenOverlay {
             let neighbours = if Self::is_mesh_slot(at) {
                 mesh
             } else {
-                &self.neighbours
+                &self.edges.neighbours
             };
             busy |= stream.retired.is_some();
             if self.mesh.is_none() || self.failover.is_some() || self.policy.is_signed {
@@ -498,7 +509,7 @@ impl OpenOverlay {
         if let Some(failover) = self.failover.take() {
             failover.close(ctx);
         }
-        for &peer in &self.neighbours {
+        for &peer in &self.edges.neighbours {
             ctx.peers.remove_edge(peer);
         }
         for peer in self.mesh.take().into_iter().flat_map(|mesh| mesh.held()) {

@@ -82,7 +82,6 @@ impl PendingControl {
 
 /// One neighbour.
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(crate) struct RelayPeer {
     pub(crate) id: NodeId,
     /// Whether a frame channel is usable.
@@ -93,9 +92,7 @@ pub(crate) struct RelayPeer {
     pub(crate) losses: LinkLosses,
     /// Present while the channel crosses this node's line.
     pub(crate) line: Option<Box<LineLink>>,
-    /// One-way delay from the probe, or else from the reports on the line.
-    pub(crate) delay: Duration,
-    is_probed: bool,
+    pub(crate) delay: LinkDelay,
     /// Whether its release fetches pieces, so that these are not pushed to it.
     pub(crate) pulls: bool,
     /// Crowds with pieces to send, each listed once.
@@ -107,12 +104,32 @@ pub(crate) struct RelayPeer {
     pub(crate) control: VecDeque<PendingControl>,
     /// Flows with complete or kept frames to send, each listed once.
     pub(crate) ready: VecDeque<FlowRef>,
+    wake: WakeState,
+    pub(crate) conduct: PeerConduct,
+    pub(crate) users: PeerUsers,
+}
+
+/// The delay of the link to a neighbour.
+#[derive(Debug, Default)]
+pub(crate) struct LinkDelay {
+    /// From the probe, or else from the reports on the line.
+    pub(crate) one_way: Duration,
+    is_probed: bool,
+}
+
+/// What the driver has to do for a neighbour.
+#[derive(Debug, Default)]
+struct WakeState {
     /// Whether the driver has been notified of pending frames.
-    woken: bool,
+    is_woken: bool,
     /// Whether to open the channel before there are frames. Opening takes one or two round trips,
     /// which the first frames on a new edge cannot afford.
     opens: bool,
-    pub(crate) conduct: PeerConduct,
+}
+
+/// What keeps a neighbour in the table.
+#[derive(Debug, Default)]
+pub(crate) struct PeerUsers {
     /// Number of overlay edges and plan links that refer to this neighbour.
     pub(crate) edges: u32,
     /// The source whose plan added this neighbour, while only plans refer to it.
@@ -144,21 +161,18 @@ impl RelayPeer {
             receiver: HopReceiver::default(),
             losses: LinkLosses::default(),
             line: None,
-            delay: Duration::ZERO,
-            is_probed: false,
+            delay: LinkDelay::default(),
             pulls: false,
             uploads: VecDeque::new(),
             timed: Queue::new(config.timed.queue_frames, config.timed.queue_bytes),
             control: VecDeque::new(),
             ready: VecDeque::new(),
-            woken: false,
-            opens: false,
+            wake: WakeState::default(),
             conduct: PeerConduct {
                 stray: None,
                 forgeries: Bucket::new(FORGERIES_PER_S, FORGERIES_PER_S),
             },
-            edges: 0,
-            planned_by: None,
+            users: PeerUsers::default(),
         }
     }
 
@@ -171,7 +185,7 @@ impl RelayPeer {
         hop_seq: Option<u32>,
         hop_clock: u32,
     ) -> Duration {
-        self.delay + self.receiver.on_frame(now, gap, hop_seq, hop_clock)
+        self.delay.one_way + self.receiver.on_frame(now, gap, hop_seq, hop_clock)
     }
 
     /// Records a frame that matches no edge. Returns whether such frames have kept arriving for
@@ -215,13 +229,16 @@ impl RelayPeer {
     }
 
     pub(crate) const fn set_delay(&mut self, one_way: Duration) {
-        (self.delay, self.is_probed) = (one_way, true);
+        (self.delay.one_way, self.delay.is_probed) = (one_way, true);
     }
 
     /// Takes the delay of a partner from its reports, since the probe watches only tree edges.
     pub(crate) fn adopt_round_trip(&mut self) {
-        if let Some(round_trip) = self.round_trip().filter(|_| !self.is_probed && self.pulls) {
-            self.delay = round_trip / 2;
+        if let Some(round_trip) = self
+            .round_trip()
+            .filter(|_| !self.delay.is_probed && self.pulls)
+        {
+            self.delay.one_way = round_trip / 2;
         }
     }
 
@@ -229,7 +246,7 @@ impl RelayPeer {
     pub(crate) fn round_trip(&self) -> Option<Duration> {
         match &self.line {
             Some(link) => link.answers().then(|| link.round_trip()),
-            None => Some(2 * self.delay),
+            None => Some(2 * self.delay.one_way),
         }
     }
 
@@ -248,6 +265,6 @@ impl RelayPeer {
         self.losses = LinkLosses::default();
         self.receiver.reset();
         self.line = None;
-        self.woken = false;
+        self.wake.is_woken = false;
     }
 }

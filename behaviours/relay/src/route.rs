@@ -502,7 +502,7 @@ impl PlanRouter {
         let expires = kept.item.expires;
         if let Some(link) = part.retry_link((link, retry), &kept.marks, ctx.now, expires) {
             let queue = &ctx.peers.get(part.outbound[link].peer).timed;
-            if ctx.is_line_full
+            if ctx.line.is_full
                 || (retry == RetryPath::Other && !self.retries.admit(&kept.item, queue))
             {
                 return;

@@ -7,9 +7,11 @@
 mod catch_up;
 mod control;
 pub(crate) mod eager;
+mod held;
 mod history;
 mod keeping;
 mod kept;
+mod late;
 mod pace;
 mod packer;
 pub(crate) mod pieces;
@@ -26,9 +28,9 @@ use opus_core::{Offence, Time};
 pub(crate) use self::{catch_up::ReceivedFrames, recent::CATCH_UP_TIME};
 use self::{
     eager::EagerPeers,
-    history::History,
+    held::StreamPieces,
+    late::LateSinks,
     pace::Pace,
-    pieces::StreamPieces,
     recent::RecentFrames,
     reorder::{Arrival, OrderedFrame, Released, ReorderBuffer},
     served::ServedChildren,
@@ -68,10 +70,7 @@ pub(crate) struct Timed {
     served: ServedChildren,
     /// Frames for new neighbours.
     recent: RecentFrames,
-    /// Frames for late and returning sinks, if the policy keeps any.
-    history: Option<Box<History>>,
-    /// Sinks that had frames of this flow before it opened. Bounded by the sinks.
-    resumed: Vec<keeping::ResumedSink>,
+    late: LateSinks,
     pace: Pace,
     /// Present in an overlay with a crowd.
     pieces: Option<Box<StreamPieces>>,
@@ -100,8 +99,7 @@ impl Timed {
             eager,
             served: ServedChildren::default(),
             recent: RecentFrames::default(),
-            history: None,
-            resumed: Vec::new(),
+            late: LateSinks::default(),
             pace: Pace::default(),
             pieces: None,
             stats: FlowStats::default(),
@@ -272,7 +270,7 @@ impl Timed {
             if peer.repairs() && peer.timed.ends_with(&item.frame) {
                 continue;
             }
-            if !peer.up || !item.fits(ctx.now, peer.delay) {
+            if !peer.up || !item.fits(ctx.now, peer.delay.one_way) {
                 self.stats.dropped += 1;
                 continue;
             }
@@ -364,10 +362,15 @@ impl Timed {
     fn deliver(&mut self, ctx: &mut Ctx<'_>, seq: u64, frame: &Bytes, sinks: &mut [LocalSink]) {
         for sink in sinks {
             if self
+                .late
                 .history
                 .as_ref()
                 .is_some_and(|it| it.withholds(sink.att, seq))
-                || self.resumed.iter().any(|it| it.has(ctx.now, sink.att, seq))
+                || self
+                    .late
+                    .resumed
+                    .iter()
+                    .any(|it| it.has(ctx.now, sink.att, seq))
             {
                 continue;
             }
@@ -413,7 +416,7 @@ impl Timed {
                 ..data_header(&self.name, seq, left, flags, ms)
             };
             let payload = ctx.content(&header, payload);
-            let frame = sealed(&ctx.key, &header, &payload);
+            let frame = sealed(&ctx.keys.current, &header, &payload);
             self.stats.bytes += payload.len() as u64;
             self.keep(ctx, seq, &frame, Duration::ZERO, sinks);
             self.deliver(ctx, seq, &frame, sinks);
@@ -448,7 +451,8 @@ impl Timed {
         epoch
     }
 
-    /// Runs periodic work. Tops go to `targets`, and unpacked frames to `pushed`. Returns whether another tick is needed.
+    /// Runs periodic work. Tops go to `targets`, and unpacked frames to `pushed`. Returns whether
+    /// another tick is needed.
     pub(crate) fn on_tick(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -490,7 +494,7 @@ impl Timed {
         ctx.timers.clear(Timer::Silence(self.name.at));
         self.recent.clear(ctx);
         self.close_pieces(ctx);
-        if let Some(history) = &mut self.history {
+        if let Some(history) = &mut self.late.history {
             history.kept.clear(ctx);
         }
         if let Some(route) = &mut self.route {

@@ -2,15 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use opus_core::{Contact, NodeId, OverlayId, Seed, Time};
-use opus_crowd::{Bulk, Crowd, Output};
+use opus_core::{NodeId, OverlayId, Seed, Time};
+use opus_crowd::{Bulk, Crowd};
 use opus_model::Class;
 
-use crate::{
-    command::Event,
-    context::{Ctx, Timer},
-    peer::{PeerIndex, PendingControl, PendingUpload},
-};
+use crate::peer::PeerIndex;
 
 /// The sequence number of the edge frames that carry [`opus_crowd::Message`]s. Their payload is the
 /// overlay's id and the message, and their tag field proves that the sender has the overlay's key.
@@ -20,15 +16,15 @@ pub const MESSAGE_SEQ: u64 = u64::MAX - 3;
 #[derive(Debug)]
 pub(crate) struct Partners {
     pub(crate) crowd: Crowd,
-    overlay: OverlayId,
-    slot: u16,
-    is_stream: bool,
+    pub(super) overlay: OverlayId,
+    pub(super) slot: u16,
+    pub(super) is_stream: bool,
     /// The members whose connection the crowd holds. Each counts as an edge.
-    held: BTreeMap<NodeId, PeerIndex>,
+    pub(super) held: BTreeMap<NodeId, PeerIndex>,
     /// Whether the node takes part on its own initiative.
     pub(crate) is_active: bool,
     /// The deadline of the timer, if it is set.
-    due: Option<Time>,
+    pub(super) due: Option<Time>,
 }
 
 impl Partners {
@@ -54,88 +50,6 @@ impl Partners {
     pub(crate) fn on_timer(&mut self, now: Time) {
         self.due = None;
         self.crowd.handle_timeout(now);
-    }
-
-    /// Carries out the crowd's requests, and sets its timer. `ctx` must not hold these partners.
-    pub(crate) fn drain(&mut self, ctx: &mut Ctx<'_>) {
-        let (overlay, slot) = (self.overlay, self.slot);
-        while let Some(output) = self.crowd.poll_output() {
-            match output {
-                Output::Sample => ctx.out.emit(Event::Sample { overlay }),
-                Output::Hold(contact) => self.hold(ctx, contact),
-                Output::Release(peer) => self.release(ctx, peer),
-                Output::Message(peer) => queue(ctx, peer, PendingControl::Crowd(slot)),
-                Output::Farewell(peer) => queue(ctx, peer, PendingControl::Farewell(overlay)),
-                Output::Upload(peer) => self.wake_upload(ctx, peer),
-                Output::Shed(is_shed) => ctx.out.emit(Event::Shed { overlay, is_shed }),
-            }
-        }
-
-        if let Some(at) = self.crowd.poll_timeout()
-            && self.due.is_none_or(|due| at < due)
-        {
-            self.due = Some(at);
-            ctx.timers.set(Timer::Crowd(slot), at);
-        }
-    }
-
-    /// Lets every link with waiting pieces try again, since some have been read from the disk.
-    pub(crate) fn wake_uploads(&self, ctx: &mut Ctx<'_>) {
-        for &peer in self.held.keys() {
-            if self.crowd.uploads(peer).next().is_some() {
-                self.wake_upload(ctx, peer);
-            }
-        }
-    }
-
-    fn wake_upload(&self, ctx: &mut Ctx<'_>, peer: NodeId) {
-        let Some(at) = ctx.peers.find(peer).filter(|&at| ctx.peers.get(at).up) else {
-            return;
-        };
-
-        let pending = PendingUpload {
-            slot: self.slot,
-            is_stream: self.is_stream,
-        };
-        let uploads = &mut ctx.peers.get_mut(at).uploads;
-        if !uploads.contains(&pending) {
-            uploads.push_back(pending);
-        }
-        ctx.peers.wake(at);
-    }
-
-    fn hold(&mut self, ctx: &mut Ctx<'_>, contact: Contact) {
-        let peer = contact.id;
-        let Some(at) = ctx.peers.intern(peer, ctx.config) else {
-            return;
-        };
-
-        if self.held.insert(peer, at).is_none() {
-            ctx.peers.add_edge(at);
-            let overlay = self.overlay;
-            ctx.out.emit(Event::Hold { overlay, contact });
-        }
-        let link = ctx.peers.get(at);
-        if link.up {
-            self.crowd.on_connected(ctx.now, peer, link.line.is_none());
-        }
-    }
-
-    fn release(&mut self, ctx: &mut Ctx<'_>, peer: NodeId) {
-        if let Some(at) = self.held.remove(&peer) {
-            ctx.peers.remove_edge(at);
-            let overlay = self.overlay;
-            ctx.out.emit(Event::Release { overlay, peer });
-        }
-    }
-}
-
-/// Queues a control frame for `peer`, unless the same one waits already.
-pub(crate) fn queue(ctx: &mut Ctx<'_>, peer: NodeId, pending: PendingControl) {
-    if let Some(at) = ctx.peers.find(peer)
-        && !ctx.peers.get(at).control.contains(&pending)
-    {
-        ctx.queue_control(at, pending);
     }
 }
 

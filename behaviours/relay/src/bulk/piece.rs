@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use crate::{
-    header::{BODY_BYTES, FLAG_PIECE, Header, SIGNATURE_BYTES, sealed},
+    header::{BODY_BYTES, FLAG_PIECE, Header, SIGNATURE_BYTES, is_piece, sealed},
     signature::FrameKeys,
 };
 
@@ -24,11 +24,6 @@ pub(crate) fn build(keys: &FrameKeys, header: &Header, content: &[u8]) -> Bytes 
     [head, content, &keys.sign_piece(head, content)]
         .concat()
         .into()
-}
-
-/// Whether the frame `body`, which must hold a whole header, is a piece.
-pub(crate) fn is_piece(body: &[u8]) -> bool {
-    u16::from_le_bytes([body[18], body[19]]) & FLAG_PIECE != 0
 }
 
 /// Bytes that follow the content of the frame `body`.

@@ -67,6 +67,15 @@ pub(super) struct TopState {
     pub(super) queued: bool,
 }
 
+/// Where a neighbour stood in its last digest.
+#[derive(Debug, Default)]
+pub(super) struct ReportedPosition {
+    /// Its position, if it has one.
+    pub(super) position: Option<u64>,
+    /// Its position, or else its requested start.
+    pub(super) requested_start: Option<u64>,
+}
+
 /// A child, or a hold that stands in for one.
 #[derive(Debug)]
 pub(super) struct Downstream {
@@ -74,10 +83,7 @@ pub(super) struct Downstream {
     pub(super) presence: Presence,
     /// Its start if it has no position: our position when it became a child.
     pub(super) start: Option<u64>,
-    /// Position in its last digest.
-    pub(super) position: Option<u64>,
-    /// Position or requested start in its last digest.
-    pub(super) requested_start: Option<u64>,
+    pub(super) reported: ReportedPosition,
     pub(super) window: SendWindow,
     /// All sinks of its branch have all frames up to this sequence number.
     pub(super) ack: u64,
@@ -103,8 +109,7 @@ impl Downstream {
             id,
             presence: Presence::Here(peer),
             start,
-            position: None,
-            requested_start: None,
+            reported: ReportedPosition::default(),
             window: SendWindow::new(start.unwrap_or(0)),
             ack: start.map_or(0, |start| start.saturating_sub(1)),
             sync: SyncState::New,
@@ -202,7 +207,7 @@ impl Downstream {
         self.has_former_key = false;
         self.window.is_queued = false;
         self.top.queued = false;
-        self.position = None;
+        self.reported.position = None;
         self.last_hop = None;
         self.window.clear();
         self.top.stable_sent = 0;
@@ -263,8 +268,8 @@ impl Downstream {
         hop_received: u64,
     ) {
         let needed = self.first_needed(digest);
-        let previous = std::mem::replace(&mut self.position, digest.position);
-        self.requested_start = digest.position.or(digest.requested_start);
+        let previous = std::mem::replace(&mut self.reported.position, digest.position);
+        self.reported.requested_start = digest.position.or(digest.requested_start);
         self.window.set_credit_end(u64::MAX);
         if digest.position.is_none() && ring.position().is_some() {
             self.start = needed.map(|needed| ring.available_from(needed));
@@ -330,7 +335,7 @@ impl Downstream {
 
     /// Whether the neighbour has yet to report a position or a start.
     pub(super) fn is_unconfirmed(&self) -> bool {
-        self.sync != SyncState::Confirmed || self.requested_start.is_none()
+        self.sync != SyncState::Confirmed || self.reported.requested_start.is_none()
     }
 
     /// Whether the ring has frames that this branch has not acknowledged.

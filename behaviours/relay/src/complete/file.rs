@@ -6,36 +6,52 @@
 //!
 //! A member without room on disk keeps [`MEMORY_BYTES`], and a source without room waits for the
 //! slowest receiver. A file of unknown length is kept like any other stream.
+//!
+//! `state` and `disk` keep the files. This file connects them to the ring and the crowd.
 
+mod disk;
 mod note;
-mod pieces;
-mod retention;
-mod source;
 mod spool;
+mod state;
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
+use bytes::{Bytes, BytesMut};
 use opus_core::Time;
 
-pub(super) use self::spool::Spools;
-pub(crate) use self::{note::FileNote, pieces::PieceWrite};
-use super::{Complete, Role};
+pub(crate) use self::note::FileNote;
+pub(super) use self::state::{FlowFiles, SLOTS_MAX};
+use self::state::{MEMORY_BYTES, SharedFile, depends_on_this};
+use super::{
+    Complete, Role,
+    ring::{Inserted, RingEntry, Storage},
+};
 use crate::{
+    bulk::{
+        disk::DiskResult,
+        piece::{self, SEQ_END},
+    },
+    command::{Event, FrameResult},
     context::Ctx,
     flow::FlowId,
+    header::{
+        BODY_BYTES, DelayBound, FLAG_LAST, Header, Hop, LEFT_UNIT_US, PAYLOAD_MAX, PIECE_MAX,
+        is_piece, rewrite,
+    },
     peer::PeerIndex,
+    policy::Behind,
     segments::{incarnation, incarnation_start},
-    sink::start::Since,
+    sink::{LocalSink, start::Since},
 };
 
-/// The part of a file that a node without room on disk keeps.
-const MEMORY_BYTES: usize = 32 << 20;
-/// A shorter file follows the tree, which is done before partners could be found.
-const PIECES_FROM_BYTES: u64 = 1 << 20;
-/// Maximum span of a ring with a file: 32 GiB of full frames.
-pub(super) const SLOTS_MAX: usize = 1 << 19;
-/// Minimum patience with an attached child. Its digests wait behind the pieces that it serves.
-const PATIENCE_MIN: Duration = Duration::from_secs(15);
+/// A node requests pieces up to this far beyond its position, as long as its memory allows.
+const AHEAD: Range<usize> = 32..MEMORY_BYTES / PAYLOAD_MAX;
+/// A piece keeps this hop limit, which no partner can lower, for the released nodes below.
+const HOPS_MIN: u8 = 64;
+/// Pieces that may wait for a partner: 4 MiB, which bridges the pauses of the sending program.
+const UNDEALT_MAX: usize = 64;
+/// Bytes by which a source without room may lead the slowest receiver.
+const LEAD_BYTES: usize = MEMORY_BYTES / 4 * 3;
 
 /// The state of a flow's latest file, for the node's programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,57 +68,19 @@ pub struct FileStatus {
     pub lacks_room: bool,
 }
 
-/// A flow's latest file.
-#[derive(Debug)]
-pub(super) struct SharedFile {
-    first: u64,
-    bytes: Option<u64>,
-    /// One past its last frame, once that is known.
-    end: Option<u64>,
-    /// The source has dropped the frames before this one.
-    floor: u64,
-    began: Time,
-    /// When all receivers had it, or its source stopped.
-    closed: Option<Time>,
-    /// When a neighbour last got a frame of it.
-    requested: Time,
-    /// Whether later frames have displaced it, or its time has run out.
-    is_retired: bool,
-    fetched_bytes: u64,
-    /// The position at the last tick, and since when it has not moved.
-    progress: (u64, Time),
-}
-
-impl SharedFile {
-    const fn new(now: Time, first: u64, bytes: Option<u64>) -> Self {
-        Self {
-            first,
-            bytes,
-            end: None,
-            floor: first,
-            began: now,
-            closed: None,
-            requested: now,
-            is_retired: false,
-            fetched_bytes: 0,
-            progress: (0, now),
-        }
-    }
-
-    fn is_pieces(&self) -> bool {
-        self.bytes.is_none_or(|bytes| bytes >= PIECES_FROM_BYTES)
-    }
-
-    /// Whether all its frames stay available.
-    const fn is_kept(&self) -> bool {
-        self.bytes.is_some() && !self.is_retired
-    }
-
-    fn contains(&self, seq: u64) -> bool {
-        seq >= self.first
-            && incarnation(seq) == incarnation(self.first)
-            && self.end.is_none_or(|end| seq < end)
-    }
+/// The outcome of an attempt to write a piece.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PieceWrite {
+    Written {
+        /// The size of its content.
+        bytes: usize,
+        /// The end of its usefulness.
+        expires: Time,
+    },
+    /// It is being read from the disk.
+    Loading,
+    /// This node cannot send it.
+    Gone,
 }
 
 impl Complete {
@@ -126,14 +104,20 @@ impl Complete {
         let is_current = note
             .closed_for
             .is_none_or(|age| age <= ctx.policy.keep_for());
-        let is_new = self.file.as_deref().is_none_or(replaces) && (is_current || lacks_frames);
+        let is_new =
+            self.files.latest.as_deref().is_none_or(replaces) && (is_current || lacks_frames);
         if is_new {
             let mut file = SharedFile::new(now, note.first, note.bytes);
             file.began = before(now, note.age);
             self.replace_file(ctx, file);
         }
 
-        let Some(file) = self.file.as_mut().filter(|file| file.first == note.first) else {
+        let Some(file) = self
+            .files
+            .latest
+            .as_mut()
+            .filter(|file| file.first == note.first)
+        else {
             return false;
         };
         let is_closing = file.closed.is_none() && note.closed_for.is_some();
@@ -148,7 +132,7 @@ impl Complete {
     }
 
     pub(crate) fn file_status(&self) -> Option<(FlowId, FileStatus)> {
-        let file = self.file.as_ref()?;
+        let file = self.files.latest.as_ref()?;
         let is_long = file.bytes.is_some_and(|bytes| bytes > MEMORY_BYTES as u64);
         let has_begun = file.fetched_bytes > 0 || self.role == Role::Source;
         let status = FileStatus {
@@ -156,47 +140,32 @@ impl Complete {
             bytes: file.bytes,
             fetched_bytes: file.fetched_bytes.min(file.bytes.unwrap_or(u64::MAX)),
             is_open: file.closed.is_none(),
-            lacks_room: is_long && has_begun && file.is_kept() && !self.has_room(),
+            lacks_room: is_long && has_begun && file.is_kept() && !self.files.has_room(),
         };
         Some((self.name.id, status))
     }
 
     /// Whether the flow takes part in the overlay's crowd.
     pub(crate) fn has_pieces(&self) -> bool {
-        self.file.as_deref().is_some_and(SharedFile::is_pieces) || self.has_held_pieces()
+        self.files
+            .latest
+            .as_deref()
+            .is_some_and(SharedFile::is_pieces)
+            || self.files.has_held_pieces(&self.ring)
     }
 
     /// Whether further partners would speed up a file.
     pub(crate) fn needs_partners(&self) -> bool {
-        let file = self.file.as_ref().filter(|file| file.is_pieces());
+        let file = self.files.latest.as_ref().filter(|file| file.is_pieces());
         file.is_some_and(|file| match self.role {
             Role::Source => file.closed.is_none(),
             Role::Relay | Role::Former | Role::Origin => !file.is_retired && self.lacks_file(file),
         })
     }
 
-    /// The patience that an attached child gets at least.
-    pub(super) fn patience_min(&self) -> Duration {
-        let file = self
-            .file
-            .as_ref()
-            .filter(|file| file.is_pieces() && file.closed.is_none());
-        file.map_or(Duration::ZERO, |_| PATIENCE_MIN)
-    }
-
-    /// The first frame of the kept file, if frame `seq` belongs to it. Partners can supply such a
-    /// frame, whatever the tree holds.
-    pub(super) fn file_of(&self, seq: u64) -> Option<u64> {
-        let file = self
-            .file
-            .as_ref()
-            .filter(|file| file.is_kept() && file.is_pieces())?;
-        file.contains(seq).then_some(file.first)
-    }
-
     /// Lets the sinks that attached before the file's end start with its first frame.
     pub(super) fn start_file_sinks(&mut self, ctx: &mut Ctx<'_>) {
-        let Some(file) = self.file.as_ref().filter(|file| file.is_kept()) else {
+        let Some(file) = self.files.latest.as_ref().filter(|file| file.is_kept()) else {
             return;
         };
         let (now, first, began, closed) = (ctx.now, file.first, file.began, file.closed);
@@ -230,50 +199,385 @@ impl Complete {
         }
     }
 
-    /// Records that a later incarnation, a later source or the source's own stop has ended the file.
-    pub(super) fn close_file(&mut self, now: Time, end: Option<u64>) {
-        if let Some(file) = &mut self.file {
-            file.end = file.end.or(end.filter(|&end| end >= file.first));
-            file.closed.get_or_insert(now);
-        }
-    }
-
-    /// Records frame `seq` with `bytes` of payload, be it a piece or not.
-    pub(super) fn on_file_frame(
-        &mut self,
-        ctx: &mut Ctx<'_>,
-        seq: u64,
-        bytes: usize,
-        is_last: bool,
-    ) {
-        let Some(file) = self.file.as_mut().filter(|file| seq >= file.first) else {
-            return;
-        };
-
-        if file.contains(seq) {
-            file.fetched_bytes += bytes as u64;
-            file.end = file.end.or(is_last.then_some(seq + 1));
-        } else {
-            file.is_retired = true;
-            self.close_file(ctx.now, None);
-        }
-    }
-
     /// Closes the file once all receivers have it.
     pub(super) fn review_file(&mut self, ctx: &mut Ctx<'_>) {
-        let file = self.file.as_ref().filter(|file| file.closed.is_none());
+        let file = self
+            .files
+            .latest
+            .as_ref()
+            .filter(|file| file.closed.is_none());
         if file
             .and_then(|file| file.end)
             .is_some_and(|end| end <= self.stable + 1)
         {
-            self.close_file(ctx.now, None);
+            self.files.close_file(ctx.now, None);
             self.queue_tops(ctx);
         }
     }
 
+    /// Handles a verified piece that the crowd lacks.
+    pub(crate) fn on_piece(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        from: PeerIndex,
+        header: &Header,
+        frame: Bytes,
+        transit: Duration,
+        sinks: &mut [LocalSink],
+    ) -> FrameResult {
+        let (now, link) = (ctx.now, ctx.peers.get(from));
+        let (from, content_bytes) = (link.id, piece::content(&frame).len());
+        let Some(bytes) = content_bytes.checked_sub(ctx.policy.trailer_bytes()) else {
+            return FrameResult::Dropped;
+        };
+
+        let units = u32::try_from(transit.as_micros() / u128::from(LEFT_UNIT_US));
+        let entry = RingEntry {
+            delay_bound: DelayBound::after_link(&frame, link.delay.one_way),
+            frame,
+            arrived: now,
+            left: header.left.saturating_sub(units.unwrap_or(u32::MAX)),
+            hop_limit: header.hop_limit.saturating_sub(1).max(HOPS_MIN),
+            repaired: false,
+            authentic: true,
+            is_slice: bytes < PAYLOAD_MAX / 2,
+            storage: Storage::Memory,
+        };
+
+        // The piece proves that the source has got this far.
+        if let Some(next) = self.skips_to().filter(|&next| next <= header.seq) {
+            self.skip_to(ctx, next);
+        }
+        if bytes > PAYLOAD_MAX || !self.insert_piece(ctx, header.seq, entry) {
+            return FrameResult::Dropped;
+        }
+
+        self.stats.bytes += bytes as u64;
+        self.stats.frames += 1;
+        self.files
+            .on_file_frame(ctx, header.seq, bytes, header.flags & FLAG_LAST != 0);
+        self.files.spool(&mut self.ring, ctx, header.seq);
+        if let Some(crowd) = ctx.crowd() {
+            crowd.on_piece(
+                now,
+                Some(from),
+                self.files.stored(now, header.seq, content_bytes),
+            );
+        }
+
+        self.distribute(ctx, sinks);
+        self.evict_stable(ctx);
+        self.digest_if_due(ctx);
+        FrameResult::Accepted
+    }
+
+    /// Writes the piece `seq` for the partner `peer`.
+    pub(crate) fn write_piece(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        peer: PeerIndex,
+        seq: u64,
+        out: &mut BytesMut,
+    ) -> PieceWrite {
+        let Some(entry) = self.ring.get(seq).filter(|entry| is_piece(&entry.frame)) else {
+            return PieceWrite::Gone;
+        };
+        if !entry.is_resident() {
+            return PieceWrite::Loading;
+        }
+
+        let hop = Hop {
+            seq: ctx.peers.get_mut(peer).sender.next_hop(),
+            clock_us: ctx.now.0,
+            left: entry.left(ctx.now),
+            limit: entry.hop_limit,
+            flags: entry.delay_bound.hop_flags(),
+        };
+        out.extend_from_slice(&rewrite(&entry.frame, hop));
+        out.extend_from_slice(&entry.frame[BODY_BYTES..]);
+
+        let bytes = piece::content(&entry.frame).len();
+        self.stats.copies += 1;
+        self.files.on_file_requested(self.role, ctx);
+        PieceWrite::Written {
+            bytes,
+            expires: ctx.now,
+        }
+    }
+
+    /// Tells the crowd which pieces the ring has dropped, and which it needs next.
+    pub(crate) fn sync_crowd(&mut self, ctx: &mut Ctx<'_>) {
+        if !self.has_pieces() {
+            return;
+        }
+        self.open_for_file(ctx);
+
+        let (now, tag, wanted) = (ctx.now, self.name.tag, self.wanted(ctx));
+        let (Some(crowd), Some(first)) = (ctx.crowd(), self.ring.current_first()) else {
+            return;
+        };
+        if !crowd.has_flow(tag) {
+            crowd.open_flow(now, tag, self.name.id.source);
+            self.files.crowd_first = 0;
+            for seq in self.ring.held_from(first) {
+                crowd.on_unservable(self.files.piece_id(seq));
+            }
+        }
+
+        if std::mem::replace(&mut self.files.crowd_first, first) < first {
+            crowd.forget(tag, &(0..first));
+        }
+        if let Some(wanted) = wanted {
+            crowd.want(now, tag, wanted);
+        }
+    }
+
+    /// Evicts the frames of earlier files up to `acked`, and those of the kept one that exceed the
+    /// memory.
+    pub(super) fn evict_files(&mut self, ctx: &mut Ctx<'_>, acked: u64) {
+        let kept_from = self.files.kept_from();
+        let spooled_end = self.files.spools.end_before(kept_from);
+        self.ring
+            .drop_before(spooled_end.min(acked.saturating_add(1)));
+
+        if !self.files.has_room() {
+            let limit = MEMORY_BYTES.min(ctx.keep_share.max(MEMORY_BYTES / 8));
+            let needed = match (self.role, ctx.policy.behind) {
+                (Role::Source, Behind::Skip) => self.ring.position().unwrap_or(0),
+                (Role::Source, Behind::Wait) => acked.saturating_add(1),
+                (Role::Relay | Role::Former | Role::Origin, _) => self.needed_here(ctx),
+            };
+            while self.ring.bytes() > limit
+                && kept_from < u64::MAX
+                && self.ring.first().is_some_and(|first| first < needed)
+                && self.ring.pop_front()
+            {}
+        }
+
+        let first = self.ring.first().unwrap_or(0);
+        if let Some(file) = self
+            .files
+            .latest
+            .as_mut()
+            .filter(|_| self.role == Role::Source)
+        {
+            file.floor = file.floor.max(first);
+        }
+        self.files.spools.delete_before(ctx, first);
+    }
+
+    /// Retires the file when its time has run out, and forgets it with its last frame. Returns
+    /// whether another tick is needed.
+    pub(super) fn tick_file(&mut self, ctx: &mut Ctx<'_>) -> bool {
+        if self.files.latest.is_none() && self.files.last_piece == 0 {
+            return false;
+        }
+        self.files.review_loss(&self.ring, ctx);
+        self.review_file(ctx);
+
+        if let Some(file) = self
+            .files
+            .latest
+            .as_deref()
+            .filter(|file| self.files.has_expired(&self.cursors, ctx, file))
+        {
+            let is_gone = file.is_retired && !self.files.has_held_pieces(&self.ring);
+            self.files.spools.end_writing();
+            self.files
+                .latest
+                .iter_mut()
+                .for_each(|file| file.is_retired = true);
+            self.files.latest.take_if(|_| is_gone);
+        }
+        self.evict_stable(ctx);
+
+        if !self.has_pieces() {
+            self.files.leave_crowd(ctx);
+        }
+        self.files.latest.is_some() || self.files.last_piece > 0
+    }
+
+    /// See [`crate::Forward::begin_file`].
+    pub(crate) fn begin_file(&mut self, ctx: &mut Ctx<'_>, bytes: Option<u64>) {
+        let first = self.ring.position().filter(|&first| first < SEQ_END);
+        let Some(first) = first.filter(|_| self.role == Role::Source && ctx.config.keys.can_sign())
+        else {
+            return;
+        };
+
+        self.replace_file(ctx, SharedFile::new(ctx.now, first, bytes));
+        self.files.reserve_spool(&mut self.ring, ctx);
+        self.queue_tops(ctx);
+    }
+
+    /// The number of full frames of a kept file that the source takes now.
+    ///
+    /// Receivers that fetch no pieces, such as released nodes, get the usual window.
+    pub(super) fn file_allowance(&self, ctx: &Ctx<'_>) -> usize {
+        let crowd = ctx.partners.as_ref().map(|partners| &partners.crowd);
+        let undealt = crowd.map_or(0, |crowd| crowd.undealt(self.name.tag));
+        let window = ctx.config.complete.window_bytes / PIECE_MAX;
+        let by_tree = window.saturating_sub(self.ring.outstanding(self.fastest_pushed()));
+        let by_demand = UNDEALT_MAX.saturating_sub(undealt).max(by_tree);
+
+        let by_storage = if self.files.has_room() {
+            if self.files.spools.is_behind() {
+                0
+            } else {
+                usize::MAX
+            }
+        } else if ctx.policy.behind == Behind::Skip {
+            usize::MAX
+        } else {
+            let lead = LEAD_BYTES.min(ctx.keep_share.max(MEMORY_BYTES / 8) / 4 * 3);
+            lead.saturating_sub(self.window.bytes) / PIECE_MAX
+        };
+        let by_opening = self.window.opening.allowance(ctx.now) / PIECE_MAX;
+        by_demand.min(by_storage).min(by_opening)
+    }
+
+    /// Stops dealing the pieces that all receivers have.
+    pub(super) fn on_file_stable(&mut self, ctx: &mut Ctx<'_>) {
+        self.review_file(ctx);
+        if let Some(crowd) = ctx.crowd() {
+            crowd.on_stable(self.name.tag, self.stable + 1);
+        }
+    }
+
+    /// Wakes the blocked source of a kept file once it can send a good part of its allowance.
+    pub(crate) fn review_file_window(&mut self, ctx: &mut Ctx<'_>) {
+        if self.window.blocked
+            && self.files.sends_ahead(self.role)
+            && self.file_allowance(ctx) >= UNDEALT_MAX / 8
+        {
+            self.window.blocked = false;
+            let overlay = self.name.id.overlay;
+            ctx.out.emit(Event::WindowOpen { overlay });
+        }
+    }
+
+    /// Starts to read frame `seq`, unless it is in memory.
+    pub(crate) fn load(&mut self, ctx: &mut Ctx<'_>, seq: u64) {
+        self.files.start_read(&self.ring, ctx, seq);
+    }
+
+    pub(crate) fn on_disk(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        result: DiskResult,
+        sinks: &mut [LocalSink],
+    ) {
+        self.files
+            .on_job_ended(&mut self.ring, self.role, ctx, result);
+
+        self.distribute(ctx, sinks);
+        self.evict_stable(ctx);
+        self.review_file_window(ctx);
+    }
+
+    fn insert_piece(&mut self, ctx: &mut Ctx<'_>, seq: u64, entry: RingEntry) -> bool {
+        let inserted = self.ring.insert(seq, entry, SLOTS_MAX);
+        if matches!(inserted, Inserted::Duplicate | Inserted::Beyond) {
+            return false;
+        }
+
+        if inserted == Inserted::Filled {
+            self.ring.clear_repaired(seq);
+            self.links
+                .iter_mut()
+                .for_each(|link| link.window.on_filled(seq));
+        }
+        self.files.last_piece = self.files.last_piece.max(seq);
+        self.files.is_piece_lost &= Some(seq + 1) > self.ring.position();
+        ctx.arm_tick();
+        true
+    }
+
+    /// Sets the first position of a flow that no parent will push a frame.
+    fn open_for_file(&mut self, ctx: &mut Ctx<'_>) {
+        let offered = self
+            .upstreams
+            .iter()
+            .find_map(|up| up.start.filter(|_| up.confirmed));
+        let Some(offered) = offered.filter(|_| self.ring.position().is_none()) else {
+            return;
+        };
+
+        let requested = self.requested_start();
+        let requested = requested.filter(|&start| incarnation(start) == incarnation(offered));
+        self.open(offered.min(requested.unwrap_or(offered)));
+        self.queue_tops(ctx);
+        self.queue_digests(ctx);
+    }
+
+    /// The range of pieces to request; `None` while the disk is behind.
+    fn wanted(&self, ctx: &Ctx<'_>) -> Option<Range<u64>> {
+        let start = self.skips_to().or(self.ring.position())?;
+        if self.role == Role::Source {
+            return Some(start..start);
+        }
+        if self.files.spools.is_behind() {
+            return None;
+        }
+
+        let end = if self.files.has_room() || Some(start) != self.ring.position() {
+            start + AHEAD.end as u64
+        } else {
+            let ahead = (ctx.keep_share / PAYLOAD_MAX).clamp(AHEAD.start, AHEAD.end);
+            self.needed_here(ctx).min(start) + ahead as u64
+        };
+
+        // Beyond the latest file, frames come down the tree.
+        let known_end =
+            self.files
+                .latest
+                .as_ref()
+                .map_or(Some(self.files.last_piece + 1), |file| {
+                    let is_same = incarnation(start) == incarnation(file.first);
+                    file.end
+                        .filter(|_| is_same)
+                        .or((!file.is_pieces()).then_some(file.first))
+                });
+        Some(start..end.min(known_end.unwrap_or(u64::MAX)).max(start))
+    }
+
+    /// The frame with which the flow continues, if neither parent nor partners have the next one.
+    fn skips_to(&self) -> Option<u64> {
+        self.resumes_after(None)
+    }
+
+    /// The first frame that a local sink needs, or a child without another supplier.
+    fn needed_here(&self, ctx: &Ctx<'_>) -> u64 {
+        let (Some(first), Some(position)) = (self.ring.first(), self.ring.position()) else {
+            return 0;
+        };
+
+        let sinks = self
+            .cursors
+            .iter()
+            .map(|cursor| cursor.acked.saturating_add(1).max(first));
+        let children = self.links.iter().filter(|link| {
+            link.peer().is_some() && !link.is_left_behind() && depends_on_this(ctx, link)
+        });
+        let children = children.map(|link| {
+            link.reported
+                .position
+                .or(link.start)
+                .unwrap_or(first)
+                .max(first)
+        });
+        sinks.chain(children).fold(position, u64::min)
+    }
+
+    /// The stable position, or the acknowledgement of a released child that is further.
+    fn fastest_pushed(&self) -> u64 {
+        let pushed = self.links.iter().filter(|link| !link.pulls);
+        pushed.map(|link| link.ack).fold(self.stable, u64::max)
+    }
+
     fn replace_file(&mut self, ctx: &mut Ctx<'_>, file: SharedFile) {
-        self.file = Some(Box::new(file));
-        self.spools.end_writing();
+        self.files.latest = Some(Box::new(file));
+        self.files.spools.end_writing();
         self.evict_stable(ctx);
         self.start_file_sinks(ctx);
         ctx.arm_tick();

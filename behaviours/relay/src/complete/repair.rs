@@ -1,12 +1,11 @@
-//! Control traffic of a complete flow: digests, tops, and reactions to edge and channel changes.
+//! Control traffic of a complete flow: digests, tops and the periodic work.
 
 use std::time::Duration;
 
 use bytes::BytesMut;
-use opus_core::NodeId;
 
 use super::{
-    Complete, LastDigest, Role, Upstream,
+    Complete, LastDigest, Role,
     activity::time_of,
     downstream::{Downstream, Presence, SyncState, is_overtaken},
 };
@@ -54,9 +53,9 @@ impl Complete {
         // A child that needs earlier frames than the ring holds gets them from upstream.
         self.links[index].pulls = ctx.peers.get(from).pulls;
         if let Some(needed) = self.links[index].first_needed(digest)
-            && self.rewinds_for(ctx, &self.links[index], needed)
+            && self.files.rewinds_for(ctx, &self.links[index], needed)
         {
-            self.rewind(ctx, needed.max(self.rewind_min));
+            self.rewind(ctx, needed.max(self.bounds.rewind_min));
         }
         self.window.opening.on_child(ctx.now);
         self.keep_orphans(ctx, index, digest);
@@ -75,7 +74,7 @@ impl Complete {
         // The child needs a top unless the ring can serve its position directly.
         let (position, floor) = (digest.position, link.window.floor);
         if position.is_none_or(|at| self.ring.available_from(at.max(floor)) != at)
-            || (is_first && self.file.is_some())
+            || (is_first && self.files.latest.is_some())
             || (must_evict && self.has_pieces())
         {
             self.queue_top(ctx, index);
@@ -110,9 +109,9 @@ impl Complete {
         up.segments = top.segments;
         up.echoed_position = top.heard;
         up.start = top.start.or(up.start);
-        let promised = self.promised.into_iter().chain(top.start).min();
-        if self.ring.position().is_none() && self.promised != promised {
-            self.promised = promised;
+        let promised = self.bounds.promised.into_iter().chain(top.start).min();
+        if self.ring.position().is_none() && self.bounds.promised != promised {
+            self.bounds.promised = promised;
             self.queue_tops(ctx);
         }
         let known = self.ends.statement.map_or(0, |it| it.incarnation);
@@ -141,9 +140,9 @@ impl Complete {
         }
         self.set_detached(ctx, header.flags & FLAG_DETACHED != 0);
         self.start_seeks(ctx);
-        if self.file.is_some() {
+        if self.files.latest.is_some() {
             let latest = top.segments.runs().last().map_or(0, |&(first, _)| first);
-            self.on_upstream_frames(ctx, latest);
+            self.files.on_upstream_frames(ctx, latest);
             self.sync_crowd(ctx);
             self.distribute(ctx, sinks);
         }
@@ -163,10 +162,13 @@ impl Complete {
             return;
         }
         if !is_detached {
-            self.rewind_min = 0;
+            self.bounds.rewind_min = 0;
             let links = self.links.iter().filter(|link| link.peer().is_some());
             let sinks = self.cursors.iter().filter_map(|cursor| cursor.next);
-            let needed: Vec<_> = links.filter_map(|it| it.position).chain(sinks).collect();
+            let needed: Vec<_> = links
+                .filter_map(|it| it.reported.position)
+                .chain(sinks)
+                .collect();
             for seq in needed {
                 self.rewind(ctx, seq);
             }
@@ -211,9 +213,12 @@ impl Complete {
 
     /// Earliest start requested at or below this node, for a flow without a position.
     pub(crate) fn requested_start(&self) -> Option<u64> {
-        let links = self.links.iter().filter_map(|link| link.requested_start);
+        let links = self
+            .links
+            .iter()
+            .filter_map(|link| link.reported.requested_start);
         let cursors = self.cursors.iter().filter_map(|cursor| cursor.next);
-        links.chain(cursors).chain(self.promised).min()
+        links.chain(cursors).chain(self.bounds.promised).min()
     }
 
     /// Short ids of the descendants that have sent a digest, children first.
@@ -260,7 +265,7 @@ impl Complete {
 
     /// Writes the top queued for `peer`.
     pub(crate) fn write_top(&mut self, ctx: &mut Ctx<'_>, peer: PeerIndex, out: &mut BytesMut) {
-        self.write_file_note(ctx, peer, out);
+        self.files.write_file_note(ctx, peer, out);
 
         let (here, has_pieces) = (Presence::Here(peer), self.has_pieces());
         let Some(link) = self
@@ -273,7 +278,7 @@ impl Complete {
         link.top.queued = false;
         link.top.stable_sent = self.stable;
         // Without a start to offer, the reply could not confirm the link either.
-        let has_start = self.ring.position().or(self.promised).is_some();
+        let has_start = self.ring.position().or(self.bounds.promised).is_some();
         let needs_digest = (link.is_unconfirmed() && has_start)
             || link.is_behind(&self.ring)
             || link.top.stable_seen < self.stable;
@@ -288,8 +293,8 @@ impl Complete {
             start: link
                 .start
                 .filter(|_| self.ring.position().is_some())
-                .or(self.promised),
-            heard: link.position,
+                .or(self.bounds.promised),
+            heard: link.reported.position,
             segments: self.ring.segments().starting_at(link.window.floor),
             statement: self.ends.statement,
         };
@@ -421,7 +426,7 @@ impl Complete {
         let held = self.links.len();
         self.expire_holds(ctx);
         let mut changed = self.links.len() != held;
-        let has_start = self.ring.position().or(self.promised).is_some();
+        let has_start = self.ring.position().or(self.bounds.promised).is_some();
         for index in 0..self.links.len() {
             let Some(peer) = self.links[index].peer() else {
                 busy = true;
@@ -514,108 +519,5 @@ impl Complete {
             }
         }
         busy
-    }
-
-    /// Replaces the upstream and downstream neighbours.
-    pub(crate) fn set_neighbours(
-        &mut self,
-        ctx: &mut Ctx<'_>,
-        upstreams: &[(NodeId, PeerIndex)],
-        downstreams: &[(NodeId, PeerIndex)],
-    ) {
-        self.upstreams
-            .retain(|up| upstreams.iter().any(|(id, _)| *id == up.id));
-        for &(id, peer) in upstreams {
-            if !self.upstreams.iter().any(|up| up.id == id) {
-                self.upstreams.push(Upstream::new(id, peer));
-            }
-        }
-        self.hold_all_but(ctx, downstreams);
-        let start = self.ring.head().or(self.promised);
-        for &(id, peer) in downstreams {
-            match self.links.iter_mut().find(|link| link.is_of(id)) {
-                Some(link) if link.peer().is_none() => link.revive(peer),
-                Some(_) => {}
-                None => self.links.push(Downstream::new(id, peer, start)),
-            }
-        }
-        self.release_holds();
-        self.extend_holds(ctx);
-        self.queue_digests(ctx);
-        self.queue_tops(ctx);
-        self.on_acked(ctx);
-    }
-
-    /// The channel to a neighbour came up or went down.
-    pub(crate) fn on_channel(&mut self, ctx: &mut Ctx<'_>, peer: PeerIndex) {
-        for index in 0..self.links.len() {
-            if self.links[index].peer() == Some(peer) {
-                self.links[index].unconfirm();
-                self.queue_top(ctx, index);
-            }
-        }
-        for up in self.upstreams.iter_mut().filter(|up| up.peer == peer) {
-            *up = Upstream::new(up.id, up.peer);
-            up.digest_queued = ctx.queue_control(peer, PendingControl::Digest(self.name.at));
-        }
-        ctx.arm_tick();
-    }
-
-    /// Marks the flow as a former source's. Every neighbour becomes both upstream and downstream,
-    /// since any of them may have frames that the others lack.
-    pub(crate) fn retire(&mut self, ctx: &mut Ctx<'_>, all: &[(NodeId, PeerIndex)]) {
-        self.stop(ctx);
-        self.close_file(ctx.now, None);
-        if std::mem::replace(&mut self.role, Role::Former) == Role::Source {
-            self.rewind_min = self.ring.first().unwrap_or(0);
-        }
-        self.set_neighbours(ctx, all, all);
-    }
-
-    /// Continues the flow of a former source that has returned. Its kept frames are dropped, since
-    /// another source has sent later ones, under another key.
-    pub(crate) fn reinstate(&mut self, ctx: &mut Ctx<'_>) {
-        self.role = Role::Relay;
-        if let Some(head) = self.ring.head().filter(|_| ctx.policy.keep_for.is_some()) {
-            let unread = self.cursors.iter().filter_map(|cursor| cursor.next);
-            let first = self.ring.current_first().unwrap_or(head);
-            self.skip_to(ctx, unread.fold(head, u64::min).max(first));
-            self.count_bytes(ctx);
-        }
-    }
-
-    /// The neighbour that supplies the frames, unless this is a former source's flow.
-    pub(crate) fn upstream(&self) -> Option<PeerIndex> {
-        self.upstreams.first().map(|up| up.peer)
-    }
-
-    /// Points the flow of a group's sender at `upstream`; all other `neighbours` are downstream.
-    pub(crate) fn orient(
-        &mut self,
-        ctx: &mut Ctx<'_>,
-        upstream: Option<PeerIndex>,
-        neighbours: &[(NodeId, PeerIndex)],
-    ) {
-        let upstream = upstream.filter(|_| self.role != Role::Source);
-        if self.role != Role::Source {
-            self.role = upstream.map_or(Role::Origin, |_| Role::Relay);
-            self.gap.is_detached |= upstream.is_none();
-        }
-        let (upstreams, downstreams): (Vec<_>, Vec<_>) = neighbours
-            .iter()
-            .partition(|(_, peer)| Some(*peer) == upstream);
-        // The new upstream neighbour acknowledges towards the sender itself, and needs no hold.
-        self.links
-            .retain(|link| upstreams.iter().all(|(id, _)| !link.is_of(*id)));
-        self.set_neighbours(ctx, &upstreams, &downstreams);
-    }
-
-    pub(crate) fn is_source(&self) -> bool {
-        self.role == Role::Source
-    }
-
-    /// Whether a neighbour whose position is `position` has frames that are new to this node.
-    pub(crate) fn is_behind(&self, position: u64) -> bool {
-        self.ring.head().unwrap_or(0) < position
     }
 }

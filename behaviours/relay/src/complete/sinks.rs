@@ -98,7 +98,7 @@ impl Complete {
     /// position, the next digest requests their first fetch.
     pub(super) fn start_seeks(&mut self, ctx: &mut Ctx<'_>) {
         self.start_file_sinks(ctx);
-        let Some(from) = self.ring.head().or(self.promised) else {
+        let Some(from) = self.ring.head().or(self.bounds.promised) else {
             return;
         };
         let (edge, is_open) = (self.edge(from), self.ring.head().is_some());
@@ -133,7 +133,7 @@ impl Complete {
             && !self.upstreams.is_empty()
             && let Some(first) = self.ring.first()
         {
-            let from = seek.step_back(ctx, first).max(self.rewind_min);
+            let from = seek.step_back(ctx, first).max(self.bounds.rewind_min);
             if self.rewind(ctx, from) {
                 return false;
             }
@@ -412,7 +412,7 @@ impl Complete {
         let statement = self.ends.statement.filter(|_| end <= next);
         let is_cut_off = statement.is_some_and(|it| it.is_missed(ctx.now, next, cursor.since));
         let is_behind = self.stable >= resume && incarnation(self.stable) == incarnation(resume);
-        if self.ring.get(next).is_some() || cursor.is_awaiting || self.expects_piece(next) {
+        if self.ring.get(next).is_some() || cursor.is_awaiting || self.files.expects_piece(next) {
             Outlook::Unknown
         } else if is_cut_off || self.misses(ctx, cursor, next, resume) {
             Outlook::Lost

@@ -57,7 +57,11 @@ impl Forward {
             .flatten()
             .filter(|overlay| overlay.has_pieces());
         let with_children = overlays.map(|overlay| {
-            let children = overlay.children.iter().map(|&child| self.peers.get(child));
+            let children = overlay
+                .edges
+                .children
+                .iter()
+                .map(|&child| self.peers.get(child));
             let fetching = children.filter(|child| child.pulls).map(|child| child.id);
             (overlay.id, fetching.collect())
         });
@@ -165,7 +169,7 @@ impl Forward {
         let (me, to) = (self.me, self.peers.get(peer).id);
         let taken = self.with_slot(now, slot, |overlay, ctx| {
             let message = ctx.crowd()?.poll_message(now, to)?;
-            Some((overlay.id, message, proof(&ctx.key, me, to)))
+            Some((overlay.id, message, proof(&ctx.keys.current, me, to)))
         });
         if let Some((overlay, message, proof)) = taken.flatten() {
             let start = out.len() + 4;
@@ -197,8 +201,8 @@ impl Forward {
         out.extend_from_slice(&payload);
     }
 
-    /// Writes the next piece for `peer`, of a stream or else of a file. Returns the time until which
-    /// it is useful, or `None` if no piece is ready.
+    /// Writes the next piece for `peer`, of a stream or else of a file. Returns the time until
+    /// which it is useful, or `None` if no piece is ready.
     pub(super) fn write_piece(
         &mut self,
         now: Time,
@@ -266,7 +270,7 @@ impl Forward {
         let (me, from, step) = (self.me, link.id, message.step);
 
         let accepted = self.with(now, id, |overlay, ctx| {
-            let keys = [Some(ctx.key), ctx.former_key];
+            let keys = [Some(ctx.keys.current), ctx.keys.former.map(|(key, _)| key)];
             let has_key = keys
                 .iter()
                 .flatten()

@@ -1,20 +1,71 @@
-//! Handles received control frames and frames that arrived early.
+//! Handles received frames, including those that arrived early.
+
+use std::time::Duration;
 
 use bytes::Bytes;
-use opus_core::{Offence, OverlayId, Time};
+use opus_core::{NodeId, Offence, OverlayId, Time};
 
 use super::Forward;
 use crate::{
     command::FrameResult,
+    config,
     digest::{Digest, Top},
     flow::FlowRef,
-    header::{BODY_BYTES, FrameKind, Header, low, sealed, u64_at},
-    overlay::failover::wire::EdgeMessage,
-    peer::PeerIndex,
+    header::{
+        BODY_BYTES, FLAG_PIECE, FLAG_PULLS, FrameKind, Header, is_parallel, low, sealed, u32_at,
+        u64_at,
+    },
+    overlay::failover::wire::{EDGE_TAG, EdgeMessage},
+    peer::{
+        PeerIndex, PendingControl,
+        line_link::{LineLink, QUERY_BYTES, REPORT_BYTES, Report},
+    },
     predecessor::Statement,
 };
 
+/// Minimum interval between the queries that check a suspected clock jump.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
 impl Forward {
+    /// Handles a frame from `from`. `frame` excludes the length field.
+    pub fn on_frame(&mut self, now: Time, from: NodeId, frame: Bytes) -> FrameResult {
+        let Some(peer) = self.peers.find(from).filter(|&at| self.peers.get(at).up) else {
+            return FrameResult::Dropped;
+        };
+        let Ok(header) = Header::read(&frame) else {
+            return self.offence(from, Offence::Malformed);
+        };
+        let hop_seq = (!is_parallel(&frame)).then_some(header.hop_seq);
+        let transit =
+            self.peers
+                .get_mut(peer)
+                .on_hop(now, config::GAP_DELAY, hop_seq, header.hop_clock);
+        if header.kind != FrameKind::Data {
+            self.peers.get_mut(peer).pulls |= header.flags & FLAG_PULLS != 0;
+        } else if header.flags & FLAG_PIECE != 0 {
+            self.doubt_clock(now, peer, transit);
+            return self.on_piece(now, peer, &header, frame, transit);
+        }
+        if header.flow == EDGE_TAG && header.kind == FrameKind::Top {
+            let result = self.on_line_frame(now, peer, &header, &frame);
+            let result = result.or_else(|| self.on_bulk_frame(now, peer, &header, &frame));
+            return result.unwrap_or_else(|| self.on_keepalive(now, peer, &header, &frame));
+        }
+        let Some((at, may_send)) = self.may_send(now, peer, &header) else {
+            self.early.keep(now, from, &header, frame, transit);
+            return FrameResult::Dropped;
+        };
+        if !may_send {
+            if self.peers.get_mut(peer).keeps_straying(now) {
+                return self.offence(from, Offence::Protocol);
+            }
+            self.early.keep(now, from, &header, frame, transit);
+            return FrameResult::Dropped;
+        }
+        self.doubt_clock(now, peer, transit);
+        self.dispatch_frame(now, at, peer, &header, frame, transit)
+    }
+
     /// Number of frames with an invalid signature or tag that the open `overlay` has received.
     pub fn forged(&self, overlay: OverlayId) -> u64 {
         let flows = self
@@ -180,5 +231,81 @@ impl Forward {
                 self.early.push(early);
             }
         }
+    }
+
+    /// Looks up a frame's flow and whether `peer` may send it. `None` means that the frame is
+    /// unusable here, through no fault of the sender.
+    fn may_send(&self, now: Time, peer: PeerIndex, header: &Header) -> Option<(FlowRef, bool)> {
+        let &at = self.tags.get(&header.flow)?;
+        let overlay = self.overlays[at.overlay as usize].as_ref()?;
+        Some((at, overlay.may_send(now, at, peer, header)?))
+    }
+
+    /// Dispatches a frame from a permitted sender. `transit` is its time on the last link.
+    fn dispatch_frame(
+        &mut self,
+        now: Time,
+        at: FlowRef,
+        peer: PeerIndex,
+        header: &Header,
+        frame: Bytes,
+        transit: Duration,
+    ) -> FrameResult {
+        if header.epoch != 0 {
+            self.request_lost(now, at, peer);
+        }
+        let verdict = match header.kind {
+            FrameKind::Data => self.with_slot(now, at.overlay, |overlay, ctx| {
+                overlay.on_data(ctx, at, peer, header, frame, transit)
+            }),
+            FrameKind::Digest => return self.on_digest(now, at, peer, header, &frame),
+            FrameKind::Top => return self.on_top(now, at, peer, header, &frame),
+            FrameKind::Ack | FrameKind::Cannot | FrameKind::Nack => {
+                return self.on_reply(now, at, peer, header, &frame);
+            }
+            FrameKind::Parity => None,
+        };
+        verdict.unwrap_or(FrameResult::Dropped)
+    }
+
+    /// Queries a peer whose frames suggest a clock jump, which its report would prove.
+    pub(super) fn doubt_clock(&mut self, now: Time, at: PeerIndex, transit: Duration) {
+        if self.peers.get_mut(at).receiver.jumps.on_frame(now, transit)
+            && let Some(link) = self.peers.link_mut(at)
+            && link.query_every(now, CLOCK_CHECK_INTERVAL)
+        {
+            self.peers.wake_empty(at);
+        }
+    }
+
+    /// Handles a query or a report; `None` for any other frame.
+    pub(super) fn on_line_frame(
+        &mut self,
+        now: Time,
+        at: PeerIndex,
+        header: &Header,
+        frame: &Bytes,
+    ) -> Option<FrameResult> {
+        let body = &frame[BODY_BYTES..];
+        if header.seq == LineLink::QUERY && body.len() >= QUERY_BYTES {
+            let peer = self.peers.get_mut(at);
+            if peer.receiver.on_query(u64_at(body, 0)) {
+                peer.control.push_back(PendingControl::Report);
+                self.peers.wake(at);
+            }
+        } else if header.seq == LineLink::REPORT && body.len() >= REPORT_BYTES {
+            let report = Report {
+                acked: u64_at(body, 0),
+                there_us: u32_at(body, 8),
+                back_us: low(now.0).wrapping_sub(header.hop_clock),
+            };
+            self.peers.get_mut(at).receiver.check_clock(report.there_us);
+            self.line.on_report(now, &mut self.peers, at, report);
+            self.peers.get_mut(at).adopt_round_trip();
+            self.arm_line(now);
+        } else if header.seq != LineLink::PADDING {
+            return None;
+        }
+        Some(FrameResult::Accepted)
     }
 }

@@ -1,4 +1,4 @@
-//! Updates the tables of overlays, flow tags, plans and local sinks.
+//! Updates the tables of overlays, flow tags, plans and local sinks, and the state of the line.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,10 +9,13 @@ use super::Forward;
 use crate::{
     command::Event,
     config::Config,
+    context::Timer,
     flow::{FlowId, FlowRef},
     header::wire_tag,
     install::{Install, InstallError},
+    line::{LineCommand, LineEstimate, Uploaded},
     overlay::{OpenOverlay, flows::SourceFlows},
+    peer::line_link::{INTERVAL, PathCounts},
     policy::Policy,
     predecessor::{Predecessor, Statement},
     sink::{LocalSink, start::Starts},
@@ -323,5 +326,70 @@ impl Forward {
         self.with(now, overlay, |overlay, ctx| {
             overlay.each_route(|route, _| route.stop_relaying(ctx));
         });
+    }
+
+    /// Like [`Forward::link_up`], for a peer beyond this node's line. Frames for such peers measure
+    /// the line, and have a window.
+    pub fn link_up_remote(&mut self, now: Time, peer: NodeId) {
+        if let Some(at) = self.peers.intern(peer, &self.config) {
+            self.set_channel(now, at, true);
+            self.peers.measure(at);
+            self.reconnect_crowds(now, peer);
+        }
+    }
+
+    /// Reports the counts of a channel over QUIC. Call it before frames arrive or leave.
+    pub fn set_path(&mut self, now: Time, peer: NodeId, counts: PathCounts) {
+        if let Some(link) = self.peers.find(peer).and_then(|at| self.peers.link_mut(at)) {
+            link.set_path(now, counts);
+        }
+    }
+
+    /// Reports the node's whole upload. Call it once a second.
+    pub fn count_upload(&mut self, now: Time, uploaded: Uploaded) {
+        self.line.on_upload(now, uploaded);
+        self.arm_line(now);
+    }
+
+    /// The estimate of the line's rate; `None` while no peer is beyond the line and nothing is
+    /// known.
+    pub fn line(&self) -> Option<LineEstimate> {
+        let estimate = self.line.estimate();
+        (estimate.bytes_per_s > 0 || self.peers.measured().next().is_some()).then_some(estimate)
+    }
+
+    /// Whether packets to all peers wait in a queue, whoever has filled it.
+    pub fn has_line_queue(&self, now: Time) -> bool {
+        self.line.has_queue(now)
+    }
+
+    /// Whether frames have waited for the line within the last seconds.
+    pub fn is_line_full(&self, now: Time) -> bool {
+        self.line.is_full(now)
+    }
+
+    /// The rate of the whole upload above which work for others must wait, bytes per second.
+    pub const fn pace(&self) -> Option<u64> {
+        self.line.pace()
+    }
+
+    pub(super) fn on_line_command(&mut self, now: Time, command: LineCommand) {
+        match command {
+            LineCommand::Restore(estimate) => self.line.restore(estimate),
+            LineCommand::Try => self.line.start_trial(now, &mut self.peers),
+            LineCommand::Doubt => self.line.doubt(now),
+        }
+        self.arm_line(now);
+    }
+
+    pub(super) fn on_line_timer(&mut self, now: Time) {
+        self.line.on_tick(now, &mut self.peers);
+        self.arm_line(now);
+    }
+
+    pub(super) fn arm_line(&mut self, now: Time) {
+        if self.line.is_active(now) {
+            self.timers.set_earliest(Timer::Line, now + INTERVAL);
+        }
     }
 }

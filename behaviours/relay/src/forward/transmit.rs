@@ -25,9 +25,15 @@ use crate::{
         BODY_BYTES, DELAY_ACK, FrameKind, HEADER_BYTES, Header, Hop, PARALLEL, data_of, rewrite,
         tag_and_seq,
     },
-    peer::{PeerIndex, PendingControl},
+    overlay::failover::wire::EDGE_TAG,
+    peer::{
+        PeerIndex, PendingControl,
+        line_link::{LineLink, QUERY_BYTES, REPORT_BYTES},
+    },
 };
 
+/// Bytes of one padding frame during a trial. Real frames on the link wait behind it.
+const PADDING_BYTES: usize = 4 << 10;
 /// Frames without time for a repair leave in batches of about one packet, so that a loss hits few.
 const PACKET_BYTES: usize = 1_024;
 
@@ -173,7 +179,7 @@ impl Forward {
         let peer = self.peers.get(at);
         let budget = budget.min(peer.room());
         // The loss shows after a round trip, and the repetition takes one more way.
-        let repaired_at = now + 3 * peer.delay;
+        let repaired_at = now + 3 * peer.delay.one_way;
         out.reserve(
             budget.min(peer.timed.bytes() + (HEADER_BYTES - BODY_BYTES) * peer.timed.len()),
         );
@@ -287,7 +293,7 @@ impl Forward {
         while out.len() < budget {
             let peer = self.peers.get_mut(at);
             let Some(item) = peer.timed.pop() else { break };
-            if !item.fits(now, peer.delay) {
+            if !item.fits(now, peer.delay.one_way) {
                 self.on_expired(&item.frame);
                 continue;
             }
@@ -319,7 +325,7 @@ impl Forward {
     /// Emits the loss counts of the link to `at` for all slots whose outcome is known.
     pub(super) fn report_losses(&mut self, now: Time, at: PeerIndex) {
         let peer = self.peers.get_mut(at);
-        let round_trip = 2 * peer.delay;
+        let round_trip = 2 * peer.delay.one_way;
         while let Some(slot) = peer.losses.settled(now, round_trip) {
             self.out.emit(Event::LinkOutcomes {
                 peer: peer.id,
@@ -378,5 +384,77 @@ impl Forward {
             let payload = payload.as_ref().map_or(&[][..], |bytes| bytes);
             ctx.write_control(peer, flow.name.tag, control, payload, out);
         });
+    }
+
+    pub(super) fn write_report(&mut self, now: Time, at: PeerIndex, out: &mut BytesMut) {
+        if let Some((acked, there_us)) = self.peers.get_mut(at).receiver.take_report() {
+            self.write_line_header(now, at, LineLink::REPORT, REPORT_BYTES, out);
+            out.extend_from_slice(&acked.to_le_bytes());
+            out.extend_from_slice(&there_us.to_le_bytes());
+        }
+    }
+
+    /// Fills `out` up to `budget` with padding, if a trial uses the link to `at`.
+    pub(super) fn write_padding(
+        &mut self,
+        now: Time,
+        at: PeerIndex,
+        out: &mut BytesMut,
+        budget: usize,
+    ) {
+        while self.line.pads(at) && out.len() < budget {
+            self.write_line_header(now, at, LineLink::PADDING, PADDING_BYTES, out);
+            out.resize(out.len() + PADDING_BYTES, 0);
+            self.line.on_padded(PADDING_BYTES);
+        }
+    }
+
+    /// Counts `bytes` of frames for `at`, and appends a query to `out` if one is due.
+    pub(super) fn finish_batch(
+        &mut self,
+        now: Time,
+        at: PeerIndex,
+        bytes: usize,
+        out: &mut BytesMut,
+    ) {
+        let Some(link) = self.peers.link_mut(at) else {
+            return;
+        };
+        if bytes > 0 {
+            let wire = link.on_written(now, bytes);
+            if !link.is_mute() {
+                // Over QUIC, the bytes count once they are acknowledged.
+                self.line
+                    .on_written(now, at, if link.path.is_some() { 0 } else { wire });
+            }
+        }
+        if !link.is_query_due(now) {
+            return;
+        }
+        let written = link.query(now, self.line.queueing());
+        self.write_line_header(now, at, LineLink::QUERY, QUERY_BYTES, out);
+        out.extend_from_slice(&written.to_le_bytes());
+        if bytes > 0 {
+            self.line.on_busy(now);
+            self.arm_line(now);
+        }
+    }
+
+    fn write_line_header(
+        &mut self,
+        now: Time,
+        at: PeerIndex,
+        seq: u64,
+        payload: usize,
+        out: &mut BytesMut,
+    ) {
+        let sender = &mut self.peers.get_mut(at).sender;
+        let header = Header {
+            seq,
+            ..Header::control(now, sender.next_hop(), FrameKind::Top, EDGE_TAG)
+        };
+        let mut head = header.write(payload);
+        head[17] = sender.hop_flags();
+        out.extend_from_slice(&head);
     }
 }

@@ -1,9 +1,9 @@
 //! An overlay's part in its crowd: when it has partners, and which flow each piece belongs to.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use opus_core::{NodeId, Time};
+use opus_core::Time;
 use opus_crowd::{Message, PieceId, Step};
 use opus_model::Class;
 
@@ -30,16 +30,6 @@ use crate::{
 
 /// Pieces of one partner whose reads from the disk start together.
 const READ_AHEAD: usize = 4;
-
-/// What the node's owner and the application's owner allow in a crowd.
-#[derive(Debug, Default)]
-pub(crate) struct CrowdTerms {
-    is_leaf: bool,
-    /// The owner's upload limit, bytes per second.
-    limit: Option<u64>,
-    /// Bounded by the spec.
-    revoked: BTreeSet<NodeId>,
-}
 
 impl OpenOverlay {
     pub(crate) fn on_crowd_command(&mut self, ctx: &mut Ctx<'_>, command: CrowdCommand) {
@@ -300,7 +290,11 @@ impl OpenOverlay {
             self.ensure_crowd(ctx);
             self.open_crowd_flows(ctx);
         }
-        let neighbours = self.neighbours.iter().map(|&peer| ctx.peers.get(peer).id);
+        let neighbours = self
+            .edges
+            .neighbours
+            .iter()
+            .map(|&peer| ctx.peers.get(peer).id);
         let neighbours = neighbours.filter(|peer| !self.terms.revoked.contains(peer));
         let Some(partners) = ctx.partners.as_mut() else {
             return;
@@ -310,7 +304,7 @@ impl OpenOverlay {
         crowd.set_serving(!self.terms.is_leaf);
         // The meter lets payload use about four fifths of a limit.
         let allowed = self.terms.limit.map_or(u64::MAX, |limit| limit / 5 * 4);
-        crowd.set_rate(ctx.piece_rate.min(allowed));
+        crowd.set_rate(ctx.line.piece_rate.min(allowed));
         if is_active {
             crowd.set_neighbours(ctx.now, neighbours);
             crowd.set_seeking(ctx.now, is_seeking);

@@ -291,7 +291,7 @@ impl Edge {
         if self.is_child {
             Duration::ZERO
         } else {
-            INTERVAL / 3 + ctx.peers.get(self.peer).delay.saturating_mul(2)
+            INTERVAL / 3 + ctx.peers.get(self.peer).delay.one_way.saturating_mul(2)
         }
     }
 }

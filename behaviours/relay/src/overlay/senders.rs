@@ -144,8 +144,10 @@ impl OpenOverlay {
         let streams = self.streams.iter_mut().skip(STREAMS).flatten();
         for flow in streams.flat_map(|stream| stream.flows.iter_mut().flatten()) {
             if let Flow::Complete(flow) = flow {
-                let child = flow.upstream().filter(|peer| self.children.contains(peer));
-                flow.orient(ctx, child.or(self.parent), &neighbours);
+                let child = flow
+                    .upstream()
+                    .filter(|peer| self.edges.children.contains(peer));
+                flow.orient(ctx, child.or(self.edges.parent), &neighbours);
             }
         }
     }
@@ -160,7 +162,7 @@ impl OpenOverlay {
         peer: PeerIndex,
         position: u64,
     ) {
-        let parent = self.parent;
+        let parent = self.edges.parent;
         let Some(flow) = self.group_flow(at).filter(|_| Some(peer) != parent) else {
             return;
         };
@@ -168,7 +170,7 @@ impl OpenOverlay {
         let is_better = supplier.is_none_or(|supplier| {
             supplier != peer && (!ctx.peers.get(supplier).up || flow.is_behind(position))
         });
-        if is_better && !flow.is_source() && self.children.contains(&peer) {
+        if is_better && !flow.is_source() && self.edges.children.contains(&peer) {
             self.orient(ctx, at, Some(peer));
         }
     }
@@ -176,7 +178,7 @@ impl OpenOverlay {
     /// Handles a digest from `peer`. If this node expects a sender's complete flow from there, both
     /// wait for each other, and the parent of the two must supply it.
     pub(super) fn on_demand(&mut self, ctx: &mut Ctx<'_>, at: FlowRef, peer: PeerIndex) {
-        let parent = self.parent;
+        let parent = self.edges.parent;
         let Some(flow) = self
             .group_flow(at)
             .filter(|flow| flow.upstream() == Some(peer))

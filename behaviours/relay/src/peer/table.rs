@@ -30,7 +30,7 @@ impl Peers {
     /// Returns the index of `id`, adding it if the table has space.
     pub(crate) fn intern(&mut self, id: NodeId, config: &Config) -> Option<PeerIndex> {
         if let Some(found) = self.find(id) {
-            self.get_mut(found).planned_by = None;
+            self.get_mut(found).users.planned_by = None;
             return Some(found);
         }
         if self.index.len() >= config.peers_max {
@@ -66,14 +66,14 @@ impl Peers {
         }
         let planned = self.slots.iter();
         let planned = planned
-            .filter(|peer| peer.planned_by == Some(source))
+            .filter(|peer| peer.users.planned_by == Some(source))
             .count();
         let size = config.peers_max.min(PLANNED_TABLE_MAX);
         if self.index.len() >= size / 2 || planned >= size / 8 {
             return None;
         }
         let at = self.intern(id, config)?;
-        self.get_mut(at).planned_by = Some(source);
+        self.get_mut(at).users.planned_by = Some(source);
         Some(at)
     }
 
@@ -115,8 +115,8 @@ impl Peers {
     /// Asks the driver to open the channel to `at` if an edge needs it.
     fn open(&mut self, at: PeerIndex) {
         let peer = self.get_mut(at);
-        peer.opens = peer.up && peer.edges > 0;
-        if peer.opens {
+        peer.wake.opens = peer.up && peer.users.edges > 0;
+        if peer.wake.opens {
             // Only an earlier frame shows the peer how long the first data frames have queued.
             if let Some(link) = &mut peer.line {
                 link.wants_query = true;
@@ -128,11 +128,11 @@ impl Peers {
     /// Removes a neighbour that has neither a channel nor an edge.
     pub(crate) fn release(&mut self, at: PeerIndex) {
         let peer = self.get_mut(at);
-        if peer.up || peer.edges > 0 {
+        if peer.up || peer.users.edges > 0 {
             return;
         }
         peer.clear();
-        peer.planned_by = None;
+        peer.users.planned_by = None;
         let id = peer.id;
         if self.index.remove(&id).is_some() {
             self.free.push(at);
@@ -142,9 +142,9 @@ impl Peers {
     /// Adds an edge reference to `at` and clears its record of stray frames.
     pub(crate) fn add_edge(&mut self, at: PeerIndex) {
         let peer = self.get_mut(at);
-        peer.edges += 1;
+        peer.users.edges += 1;
         peer.conduct.stray = None;
-        if peer.edges == 1 {
+        if peer.users.edges == 1 {
             self.open(at);
         }
     }
@@ -152,35 +152,35 @@ impl Peers {
     /// Removes an edge reference.
     pub(crate) fn remove_edge(&mut self, at: PeerIndex) {
         let peer = self.get_mut(at);
-        peer.edges = peer.edges.saturating_sub(1);
+        peer.users.edges = peer.users.edges.saturating_sub(1);
         self.release(at);
     }
 
     /// Notifies the driver of frames for `at`, once until it has drained them.
     pub(crate) fn wake(&mut self, at: PeerIndex) {
         let peer = &mut self.slots[at as usize];
-        if peer.up && !peer.woken {
-            peer.woken = true;
+        if peer.up && !peer.wake.is_woken {
+            peer.wake.is_woken = true;
             self.wakes.push_back(at);
         }
     }
 
     /// Like [`Self::wake`], although no frame is queued.
     pub(crate) fn wake_empty(&mut self, at: PeerIndex) {
-        self.get_mut(at).opens = true;
+        self.get_mut(at).wake.opens = true;
         self.wake(at);
     }
 
     /// Records that the driver has drained the queues of `at`.
     pub(crate) fn drained(&mut self, at: PeerIndex) {
-        self.get_mut(at).woken = false;
+        self.get_mut(at).wake.is_woken = false;
     }
 
     pub(crate) fn poll_wake(&mut self) -> Option<NodeId> {
         while let Some(at) = self.wakes.pop_front() {
             let peer = self.get_mut(at);
-            let opens = std::mem::take(&mut peer.opens);
-            if peer.up && peer.woken && (opens || peer.has_work()) {
+            let opens = std::mem::take(&mut peer.wake.opens);
+            if peer.up && peer.wake.is_woken && (opens || peer.has_work()) {
                 return Some(peer.id);
             }
             self.drained(at);

@@ -146,7 +146,11 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::{config::Config, context::Outputs, peer::table::Peers};
+    use crate::{
+        config::Config,
+        context::{LineLoad, Outputs, TagKeys},
+        peer::table::Peers,
+    };
 
     /// Calls `act` with the context of an otherwise empty node.
     fn with_node(
@@ -161,19 +165,19 @@ mod tests {
             config,
             tags: &crate::context::FlowTags::default(),
             partners: &mut None,
-            piece_rate: 0,
             peers: &mut Peers::default(),
             out: &mut Outputs::default(),
             timers: &mut Timers::new(0),
             ticking: &mut false,
             ring_bytes,
-            is_line_full: false,
+            line: LineLoad::default(),
             keep_share: 0,
             parent: None,
             policy: crate::Policy::implied(opus_model::Class::Complete),
-            key: [0; 32],
-            former_key: None,
-            rekeyed_at: now,
+            keys: TagKeys {
+                current: [0; 32],
+                former: None,
+            },
         });
     }
 

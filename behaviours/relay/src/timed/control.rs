@@ -197,7 +197,7 @@ impl Timed {
                     let targets = eager.propagate_graft(now, from, digest.ack);
                     self.queue_digests(ctx, targets);
                 }
-                if !ctx.is_line_full {
+                if !ctx.line.is_full {
                     self.send_recent_from(ctx, from, Some(digest.ack));
                 }
             }
@@ -311,7 +311,7 @@ impl Timed {
             if item.hop_limit > 0 && !is_served {
                 let frame = item.frame.clone();
                 let item = Queued::new(ctx.now, frame, item.expires, item.hop_limit);
-                if item.fits(ctx.now, to.delay) {
+                if item.fits(ctx.now, to.delay.one_way) {
                     self.stats.dropped += to.timed.push(ctx.now, item);
                     self.stats.copies += 1;
                 }
@@ -437,7 +437,7 @@ impl Timed {
 
     /// Forgets the plan reports and fetches of `peer`, whose channel came up or went down.
     pub(crate) fn forget_peer(&mut self, peer: PeerIndex) {
-        if let Some(history) = &mut self.history {
+        if let Some(history) = &mut self.late.history {
             history.on_channel(peer);
         }
         self.served.forget(peer);

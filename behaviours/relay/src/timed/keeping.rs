@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
-use opus_core::{Offence, Time};
+use opus_core::Offence;
 
-use super::{Timed, history::History};
+use super::{Timed, history::History, late::ResumedSink};
 use crate::{
     command::FrameResult,
     context::Ctx,
@@ -14,21 +14,6 @@ use crate::{
     sink::{LocalSink, start::FlowStart},
 };
 
-/// A sink that has received the flow up to `seq`. Copies of these frames may arrive until `until`.
-#[derive(Debug)]
-pub(super) struct ResumedSink {
-    att: u32,
-    seq: u64,
-    until: Time,
-}
-
-impl ResumedSink {
-    /// Whether frame `seq` would be a duplicate for sink `att`.
-    pub(super) fn has(&self, now: Time, att: u32, seq: u64) -> bool {
-        self.att == att && seq <= self.seq && now <= self.until
-    }
-}
-
 impl Timed {
     /// The history, which is created if the policy keeps frames.
     pub(super) fn history(&mut self, ctx: &Ctx<'_>) -> Option<&mut History> {
@@ -36,6 +21,7 @@ impl Timed {
             return None;
         }
         let history = self
+            .late
             .history
             .get_or_insert_with(|| Box::new(History::new(self.name)));
         history.kept.is_whole |= self.source.next().is_some();
@@ -62,10 +48,10 @@ impl Timed {
     /// Attaches a local sink. If it asks for kept frames, it waits until [`Self::serve_kept`].
     pub(crate) fn add_sink(&mut self, ctx: &Ctx<'_>, sink: &mut LocalSink) {
         let start = sink.enter(&self.name);
-        self.resumed.retain(|it| ctx.now <= it.until);
+        self.late.resumed.retain(|it| ctx.now <= it.until);
         if let FlowStart::After(seq) = start {
             let (att, until) = (sink.att, ctx.now + self.deadline);
-            self.resumed.push(ResumedSink { att, seq, until });
+            self.late.resumed.push(ResumedSink { att, seq, until });
         }
         if !matches!(start, FlowStart::Next | FlowStart::Since { last: 0, .. })
             && let Some(history) = self.history(ctx)
@@ -76,7 +62,7 @@ impl Timed {
 
     /// Lets `sink` remember its position in this flow, which is about to close.
     pub(crate) fn release_sink(&self, sink: &mut LocalSink) {
-        let history = self.history.as_ref();
+        let history = self.late.history.as_ref();
         let next = self.source.next().unwrap_or(self.reorder.next());
         let replayed = history.and_then(|it| it.replayed_to(sink.att));
         let is_waiting = history.is_some_and(|it| it.is_awaited_by(sink.att));
@@ -86,7 +72,7 @@ impl Timed {
 
     /// Serves the sinks that wait for kept frames. Returns whether a fetch is in progress.
     pub(crate) fn serve_kept(&mut self, ctx: &mut Ctx<'_>, sinks: &mut [LocalSink]) -> bool {
-        let history = self.history.as_mut();
+        let history = self.late.history.as_mut();
         history.is_some_and(|history| history.serve(ctx, sinks))
     }
 
@@ -99,7 +85,7 @@ impl Timed {
         frame: &[u8],
         transit: Duration,
     ) -> FrameResult {
-        let history = self.history.as_mut();
+        let history = self.late.history.as_mut();
         let Some(history) = history.filter(|history| history.is_fetching_from(from)) else {
             return FrameResult::Dropped;
         };
@@ -119,7 +105,12 @@ impl Timed {
         from: PeerIndex,
         sinks: &mut [LocalSink],
     ) {
-        if let Some(history) = self.history.as_mut().filter(|it| it.is_fetching_from(from)) {
+        if let Some(history) = self
+            .late
+            .history
+            .as_mut()
+            .filter(|it| it.is_fetching_from(from))
+        {
             history.kept.is_whole = true;
             history.serve(ctx, sinks);
         }
@@ -133,13 +124,13 @@ impl Timed {
         out: &mut BytesMut,
         budget: usize,
     ) -> bool {
-        let history = self.history.as_mut();
+        let history = self.late.history.as_mut();
         history.is_some_and(|history| history.write(ctx, peer, out, budget))
     }
 
     /// Drops expired frames. Returns whether any remain.
     pub(crate) fn sweep(&mut self, ctx: &mut Ctx<'_>) -> bool {
-        self.history.as_mut().is_some_and(|history| {
+        self.late.history.as_mut().is_some_and(|history| {
             history.trim(ctx);
             history.kept.first().is_some()
         })
@@ -147,7 +138,7 @@ impl Timed {
 
     /// Moves the tags of the kept frames from one key to another.
     pub(crate) fn reseal(&mut self, from: &[u8; 32], to: &[u8; 32]) {
-        if let Some(history) = &mut self.history {
+        if let Some(history) = &mut self.late.history {
             history.kept.reseal(from, to);
         }
     }
@@ -155,7 +146,7 @@ impl Timed {
     /// Drops the kept frames of a former source that has returned, since another source has sent
     /// later ones, under another key.
     pub(crate) fn reinstate(&mut self, ctx: &mut Ctx<'_>, sinks: &mut [LocalSink]) {
-        if let Some(history) = &mut self.history {
+        if let Some(history) = &mut self.late.history {
             history.kept.clear(ctx);
             history.serve(ctx, sinks);
         }

@@ -2,10 +2,11 @@
 //!
 //! All fields are little-endian.
 //!
-//! | piece | content |
-//! |---|---|
-//! | data | distance to the previous data piece (u8; 0: none), ms since that one (u32), first sequence number (u64); for each frame its flags (u16), `ms` (u32), length (u32) and content |
-//! | parity | the count of data pieces before it (u8); the XOR of their lengths (u32), contents and signatures |
+//! - A data piece: the distance to the previous data piece (u8; 0: none), ms since that one (u32)
+//!   and the first sequence number (u64); for each frame its flags (u16), `ms` (u32), length (u32)
+//!   and content.
+//! - A parity piece: the count of data pieces before it (u8); the XOR of their lengths (u32),
+//!   contents and signatures.
 
 use std::time::Duration;
 
@@ -59,7 +60,7 @@ pub(super) struct Prefix {
 
 /// One frame of a data piece.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Record<'a> {
+pub(super) struct PackedFrame<'a> {
     pub(super) seq: u64,
     pub(super) flags: u16,
     pub(super) ms: u32,
@@ -169,7 +170,7 @@ pub(super) fn prefix(content: &[u8]) -> Option<Prefix> {
 }
 
 /// The frames of a data piece, up to the first invalid one.
-pub(super) fn records(content: &[u8]) -> impl Iterator<Item = Record<'_>> {
+pub(super) fn records(content: &[u8]) -> impl Iterator<Item = PackedFrame<'_>> {
     let mut rest = content.get(PREFIX_BYTES..).unwrap_or_default();
     let mut seq = if rest.is_empty() {
         0
@@ -180,7 +181,7 @@ pub(super) fn records(content: &[u8]) -> impl Iterator<Item = Record<'_>> {
     std::iter::from_fn(move || {
         let (head, after) = rest.split_first_chunk::<RECORD_BYTES>()?;
         let (content, after) = after.split_at_checked(usize::try_from(u32_at(head, 6)).ok()?)?;
-        let record = Record {
+        let record = PackedFrame {
             seq,
             flags: u16::from_le_bytes([head[0], head[1]]),
             ms: u32_at(head, 2),

@@ -5,11 +5,12 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use ed25519_dalek::VerifyingKey;
-use opus_core::{NodeId, Time};
+use opus_core::NodeId;
 use opus_crowd::{PieceId, StoredPiece};
 
 use super::{
     Timed,
+    held::{HeldPiece, LIFETIME_MAX, StreamPieces, published},
     packer::{self, GROUP_MAX, Packed, Packer},
     reorder::OrderedFrame,
 };
@@ -35,29 +36,6 @@ use crate::{
 /// Maximum pieces and bytes that one flow keeps. Overflow: the oldest is dropped.
 const PIECES_MAX: usize = 2_048;
 const BYTES_MAX: usize = 32 << 20;
-/// A longer deadline does not make a node keep pieces, or wait for them, any longer.
-const LIFETIME_MAX: Duration = Duration::from_secs(16);
-
-/// The pieces of one stream.
-#[derive(Debug)]
-pub(super) struct StreamPieces {
-    held: BTreeMap<u64, HeldPiece>,
-    bytes: usize,
-    /// All earlier pieces were unpacked or given up.
-    next: u64,
-    joined: Time,
-    /// Present at the source, from its first piece on.
-    packer: Option<Packer>,
-    /// The copies that the source deals of each piece.
-    copies: usize,
-}
-
-#[derive(Debug)]
-struct HeldPiece {
-    frame: Bytes,
-    expires: Time,
-    is_parity: bool,
-}
 
 /// Where the frames of a piece go, and the key that a rebuilt piece must match.
 #[derive(Debug)]
@@ -160,8 +138,8 @@ impl Timed {
             return FrameResult::Late;
         }
 
-        // The time left is not signed. A partner that understates it must not make this node give up
-        // on earlier pieces, so no piece counts as older than those.
+        // The time left is not signed. A partner that understates it must not make this node give
+        // up on earlier pieces, so no piece counts as older than those.
         let earlier = self.pieces.as_ref().and_then(|pieces| {
             let (_, earlier) = pieces.held.range(..header.seq).next_back()?;
             Some(earlier.expires)
@@ -190,7 +168,7 @@ impl Timed {
             .pieces
             .as_ref()
             .and_then(|pieces| pieces.held.get(&number));
-        let Some(piece) = piece.filter(|piece| ctx.now + link.delay < piece.expires) else {
+        let Some(piece) = piece.filter(|piece| ctx.now + link.delay.one_way < piece.expires) else {
             return PieceWrite::Gone;
         };
 
@@ -416,7 +394,7 @@ impl Timed {
             {
                 let flags = record.flags & !FLAG_PIECE;
                 let header = data_header(&self.name, record.seq, 0, flags, record.ms);
-                let frame = sealed(&ctx.key, &header, record.content);
+                let frame = sealed(&ctx.keys.current, &header, record.content);
                 let item = Queued {
                     is_dealt: true,
                     ..Queued::new(now, frame, expires, config::HOPS_MAX)
@@ -488,39 +466,4 @@ impl Timed {
             number,
         }
     }
-}
-
-impl StreamPieces {
-    /// The first data piece that need not wait for an earlier one, and how many are given up.
-    ///
-    /// A piece waits for three quarters of its deadline. Its predecessor is not awaited if that has
-    /// expired, or is older than this node's membership.
-    fn next_ready(&self, now: Time, deadline: Duration) -> Option<(u64, u64)> {
-        let (&number, piece) = self
-            .held
-            .range(self.next..)
-            .find(|(_, piece)| !piece.is_parity)?;
-        let Some(prefix) = packer::prefix(piece::content(&piece.frame)) else {
-            return Some((number, 0));
-        };
-
-        let previous = number.saturating_sub(prefix.back.into());
-        let published = published(piece, deadline);
-        if prefix.back == 0 || previous < self.next || published < self.joined + prefix.pause {
-            return Some((number, 0));
-        }
-
-        let (age, lifetime) = (now.since(published), deadline.min(LIFETIME_MAX));
-        let is_overdue = age >= lifetime * 3 / 4 || age + prefix.pause >= lifetime;
-        let missed = if self.next == 0 {
-            1
-        } else {
-            previous + 1 - self.next
-        };
-        is_overdue.then_some((number, missed))
-    }
-}
-
-fn published(piece: &HeldPiece, deadline: Duration) -> Time {
-    Time(piece.expires.0.saturating_sub((Time::ZERO + deadline).0))
 }

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 
+use super::state::FlowFiles;
 use crate::{
     bulk::piece::SEQ_END,
-    complete::Complete,
     context::{ControlHeader, Ctx},
     header::{FrameKind, u64_at},
     overlay::failover::wire::EDGE_TAG,
@@ -76,7 +76,7 @@ impl FileNote {
     }
 }
 
-impl Complete {
+impl FlowFiles {
     /// Writes the note on the flow's file for `peer`, if there is one.
     pub(in crate::complete) fn write_file_note(
         &self,
@@ -84,7 +84,7 @@ impl Complete {
         peer: PeerIndex,
         out: &mut BytesMut,
     ) {
-        let Some(file) = self.file.as_ref().filter(|_| ctx.peers.get(peer).pulls) else {
+        let Some(file) = self.latest.as_ref().filter(|_| ctx.peers.get(peer).pulls) else {
             return;
         };
 
