@@ -84,7 +84,8 @@ impl Crowding {
         from: NodeId,
         offer: &ParentOffer,
     ) {
-        // Below a limited root, no tree may meet all bounds, and the exchanges would go on for good.
+        // Below a limited root, no tree may meet all bounds, and the exchanges would go on for
+        // good.
         if cx.tree.limits_senders() {
             return;
         }

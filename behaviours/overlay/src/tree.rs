@@ -10,6 +10,7 @@ mod edges;
 mod feed;
 mod heartbeat;
 mod landmark_set;
+mod sender_state;
 mod senders;
 mod slots;
 
@@ -21,7 +22,7 @@ use opus_model::Bearings;
 use self::{
     avoided::AvoidList,
     landmark_set::{LandmarkSet, bearing_key},
-    senders::SenderState,
+    sender_state::SenderState,
 };
 pub(crate) use self::{
     bound::{Vantage, bound_us, tolerant_bound_us},

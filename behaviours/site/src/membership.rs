@@ -33,7 +33,7 @@ use crate::{
 };
 
 pub(crate) mod census;
-mod crowd;
+pub(crate) mod crowd;
 mod forward;
 mod helper;
 mod helper_state;

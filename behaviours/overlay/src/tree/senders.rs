@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use opus_core::{HomeRouter, NodeId, Time};
 
-use super::{Child, TreeState};
+use super::{Child, TreeState, sender_state::SenderState};
 use crate::{
     SenderLimit,
     local::Local,
@@ -29,20 +29,6 @@ const TRIAL_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Largest branch that a sender interrupts to try a stranded member in its place.
 const TRIAL_MEMBERS_MAX: u32 = 4;
-
-/// A member's state in an overlay that limits its senders.
-#[derive(Debug)]
-pub(super) struct SenderState {
-    limit: SenderLimit,
-    /// The node's [`crate::Capacity::cap`] and [`crate::Capacity::keep`], before the limit.
-    cap: u8,
-    keep: u8,
-    is_root: bool,
-    detached_since: Option<Time>,
-    /// The child that is being replaced, and the end of the wait for its successor.
-    replaced: Option<(NodeId, Time)>,
-    next_trial: Time,
-}
 
 /// A sender's decision to give the slot of `child` to another member.
 #[derive(Clone, Copy, Debug)]
@@ -232,7 +218,8 @@ impl TreeState {
     }
 }
 
-/// Whether the member behind `offer`, which can forward, is sure to serve more members than `child`.
+/// Whether the member behind `offer`, which can forward, is sure to serve more members than
+/// `child`.
 fn is_better_parent(offer: &ParentOffer, child: &Child) -> bool {
     if child.slots.cap == Some(0) {
         return true;

@@ -1,8 +1,8 @@
 //! The part of an offer that marks a stranded member.
 //!
 //! Releases that order their trees by uplink need all of these fields. This release reads only
-//! [`Applicant::need`] and [`Applicant::members`]. It skips their other additions as unknown fields:
-//! `shape` in heartbeats, and `invitation` in gossip.
+//! [`Applicant::need`] and [`Applicant::members`]. It skips their other additions as unknown
+//! fields: `shape` in heartbeats, and `invitation` in gossip.
 
 use serde::{Deserialize, Serialize};
 

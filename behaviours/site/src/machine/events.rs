@@ -12,7 +12,7 @@ use crate::{
     command::{CellEvent, Ending},
     ctx::Interest,
     help,
-    membership::{Edges, Membership},
+    membership::{Edges, Membership, crowd::offer_partners},
     policy::Lending,
     routes::holders,
     timer::Timer,
@@ -148,7 +148,7 @@ impl Site {
                 self.on_edges(now, overlay, edges);
             }
             opus_overlay::Event::Sample { overlay, members } => {
-                self.if_member(overlay, |member, ctx| member.offer_partners(ctx, members));
+                self.if_member(overlay, |_, ctx| offer_partners(ctx, overlay, members));
             }
             opus_overlay::Event::Unattached { overlay } => {
                 self.log_overlay(overlay, "info", "is searching for a parent");
@@ -376,7 +376,7 @@ impl Site {
 
     fn on_shed(&mut self, now: Time, overlay: OverlayId, is_shed: bool) {
         self.if_member(overlay, |member, _| {
-            member.delivery.target.set_starved(now, is_shed)
+            member.delivery.target.set_starved(now, is_shed);
         });
         if is_shed {
             let what = "loses frames: the members' uplinks cannot feed everyone";

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use opus_apps::Spec;
-use opus_core::{Contact, HomeRouter};
+use opus_core::{Contact, HomeRouter, OverlayId};
 use opus_overlay::SampledMember;
 use opus_relay::{Candidate, Command, CrowdCommand};
 
-use super::Membership;
 use crate::ctx::{Ctx, Interest};
 
 /// A stream with a shorter deadline has no time to announce and request its frames.
@@ -20,53 +19,47 @@ pub(super) struct SentTerms {
     revoked: Option<CrowdCommand>,
 }
 
-impl Membership {
-    /// Passes the sampled members that this node may be able to reach to the relay.
-    pub(crate) fn offer_partners(&self, ctx: &mut Ctx, members: Vec<SampledMember>) {
-        let reachable = members.into_iter().filter(|member| {
-            ctx.is_connected(member.contact.id) || may_reach(&ctx.me, &member.contact)
-        });
-        let candidates = reachable.map(|member| Candidate {
-            contact: member.contact,
-            rtt: member.rtt_us.map(|us| Duration::from_micros(us.into())),
-        });
-
-        let command = CrowdCommand::Candidates(candidates.collect());
-        let overlay = self.overlay;
-        ctx.relay(Command::Crowd { overlay, command });
-    }
-
-    /// Tells the relay of changes in what this node lends, and in the spec's revocations.
-    pub(crate) fn configure_crowd(&mut self, ctx: &mut Ctx) {
-        let overlay = self.overlay;
-        let Some(spec) = ctx.directory.spec(overlay).filter(|_| self.key().is_some()) else {
-            return;
-        };
-
-        let revoked = CrowdCommand::Revoked(spec.revoked.clone());
-        let lend = CrowdCommand::Lend {
-            serves: self.may_forward(ctx),
-            limit: ctx.up_limit(self.is_source(ctx)),
-        };
-        let sent = &mut self.registration.crowd;
-        for (last, command) in [(&mut sent.lend, lend), (&mut sent.revoked, revoked)] {
+impl SentTerms {
+    /// Passes the terms that have changed to the relay.
+    pub(super) fn update(
+        &mut self,
+        ctx: &mut Ctx,
+        overlay: OverlayId,
+        lend: CrowdCommand,
+        revoked: CrowdCommand,
+    ) {
+        for (last, command) in [(&mut self.lend, lend), (&mut self.revoked, revoked)] {
             if last.as_ref() != Some(&command) {
                 *last = Some(command.clone());
                 ctx.relay(Command::Crowd { overlay, command });
             }
         }
     }
+}
 
-    /// Releases the connections to all partners, in case the relay's own requests get lost.
-    pub(super) fn release_partners(&self, ctx: &mut Ctx) {
-        let interest = (self.overlay, Interest::Partner);
-        let partners = ctx
-            .interests()
-            .iter()
-            .filter(|(_, held)| held.contains(&interest));
-        for peer in partners.map(|(&peer, _)| peer).collect::<Vec<_>>() {
-            ctx.unwant(peer, self.overlay, Interest::Partner);
-        }
+/// Passes the sampled members that this node may be able to reach to the relay.
+pub(crate) fn offer_partners(ctx: &mut Ctx, overlay: OverlayId, members: Vec<SampledMember>) {
+    let reachable = members.into_iter().filter(|member| {
+        ctx.is_connected(member.contact.id) || may_reach(&ctx.me, &member.contact)
+    });
+    let candidates = reachable.map(|member| Candidate {
+        contact: member.contact,
+        rtt: member.rtt_us.map(|us| Duration::from_micros(us.into())),
+    });
+
+    let command = CrowdCommand::Candidates(candidates.collect());
+    ctx.relay(Command::Crowd { overlay, command });
+}
+
+/// Releases the connections to all partners, in case the relay's own requests get lost.
+pub(super) fn release_partners(ctx: &mut Ctx, overlay: OverlayId) {
+    let interest = (overlay, Interest::Partner);
+    let partners = ctx
+        .interests()
+        .iter()
+        .filter(|(_, held)| held.contains(&interest));
+    for peer in partners.map(|(&peer, _)| peer).collect::<Vec<_>>() {
+        ctx.unwant(peer, overlay, Interest::Partner);
     }
 }
 

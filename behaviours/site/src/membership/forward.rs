@@ -3,7 +3,7 @@
 use opus_apps::{Behind, Spec};
 use opus_core::{NodeId, Time};
 use opus_model::Class;
-use opus_relay::{Command, Policy};
+use opus_relay::{Command, CrowdCommand, Policy};
 
 use super::{Edges, Membership, census, crowd};
 use crate::{command::Event, ctx::Ctx, plans::needs_redundancy, timer::Timer, wire::FormerSource};
@@ -230,6 +230,21 @@ impl Membership {
                 });
             }
         }
+    }
+
+    /// Tells the relay of changes in what this node lends, and in the spec's revocations.
+    pub(crate) fn configure_crowd(&mut self, ctx: &mut Ctx) {
+        let overlay = self.overlay;
+        let Some(spec) = ctx.directory.spec(overlay).filter(|_| self.key().is_some()) else {
+            return;
+        };
+
+        let revoked = CrowdCommand::Revoked(spec.revoked.clone());
+        let lend = CrowdCommand::Lend {
+            serves: self.may_forward(ctx),
+            limit: ctx.up_limit(self.is_source(ctx)),
+        };
+        self.registration.crowd.update(ctx, overlay, lend, revoked);
     }
 }
 

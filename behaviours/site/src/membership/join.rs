@@ -8,7 +8,7 @@ use opus_overlay::Command;
 use opus_relay::program_id;
 use rand::RngExt;
 
-use super::{Edges, JoinRoute, Membership, Phase, census};
+use super::{Edges, JoinRoute, Membership, Phase, census, crowd};
 use crate::{
     apps::sync,
     command::Event,
@@ -440,7 +440,7 @@ impl Membership {
         self.report_leaving(ctx);
         self.root.end_plan(ctx, overlay);
         self.helper_search.stop(ctx, overlay);
-        self.release_partners(ctx);
+        crowd::release_partners(ctx, overlay);
         self.share.reports.release_root(ctx, overlay);
         self.share = UplinkShare::default();
         self.delivery.reset(ctx, overlay);

@@ -127,7 +127,7 @@ fn use_tree(
 }
 
 fn tokens(source: &str) -> Vec<(Token, usize)> {
-    let mut reader = Reader {
+    let mut reader = PathReader {
         rest: source,
         line: 1,
         tokens: Vec::new(),
@@ -136,13 +136,13 @@ fn tokens(source: &str) -> Vec<(Token, usize)> {
     reader.tokens
 }
 
-struct Reader<'a> {
+struct PathReader<'a> {
     rest: &'a str,
     line: usize,
     tokens: Vec<(Token, usize)>,
 }
 
-impl Reader<'_> {
+impl PathReader<'_> {
     /// Reads one token, comment or literal; false at the end.
     fn step(&mut self) -> bool {
         let Some(first) = self.rest.chars().next() else {

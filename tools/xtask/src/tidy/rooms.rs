@@ -133,8 +133,8 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-net", "testnet/net", Kind::Pure, "core model"),
     room("opus-optimum", "testnet/optimum", Kind::Pure, "model"),
     room("opus-sim", "testnet/sim", Kind::Pure,
-        "apps chaos core crowd dicast fetch market member model net optimum overlay probe relay site \
-         stack tunnel"),
+        "apps chaos core crowd dicast fetch market member model net optimum overlay probe relay \
+         site stack tunnel"),
     room("opus-lab", "testnet/lab", Kind::Network,
         "apps chaos core dicast fetch harness ipc market model net overlay probe relay runtime \
          config member samples site swarm transport"),

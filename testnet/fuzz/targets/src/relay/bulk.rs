@@ -31,17 +31,17 @@ const LEFT: u32 = 400_000;
 
 /// Runs notes, tops and pieces of files. The input is valid if a fetched piece is accepted.
 pub fn file(bytes: &[u8]) -> bool {
-    let member = script(bytes, Class::Complete, Member::file_step);
+    let member = script(bytes, Class::Complete, BulkMember::file_step);
     member.accepted > 0
 }
 
 /// Runs packed pieces and parity. The input is valid if a piece is rebuilt.
 pub fn stream(bytes: &[u8]) -> bool {
     let class = Class::Timed { deadline: DEADLINE };
-    script(bytes, class, Member::stream_step).has_rebuilt
+    script(bytes, class, BulkMember::stream_step).has_rebuilt
 }
 
-struct Member {
+struct BulkMember {
     core: CoreUnderTest,
     disk: MemoryDisk,
     source: NodeId,
@@ -53,9 +53,9 @@ struct Member {
     has_rebuilt: bool,
 }
 
-fn script(bytes: &[u8], class: Class, step: fn(&mut Member, &mut Draw<'_>)) -> Member {
+fn script(bytes: &[u8], class: Class, step: fn(&mut BulkMember, &mut Draw<'_>)) -> BulkMember {
     let mut draw = Draw::new(&bytes[..bytes.len().min(INPUT_MAX)]);
-    let mut member = Member::new(class);
+    let mut member = BulkMember::new(class);
     while !draw.is_empty() {
         match draw.below(16) {
             0..3 => {
@@ -81,7 +81,7 @@ fn script(bytes: &[u8], class: Class, step: fn(&mut Member, &mut Draw<'_>)) -> M
     member
 }
 
-impl Member {
+impl BulkMember {
     fn new(class: Class) -> Self {
         let [me, source, child] = [0, 1, 2].map(NodeId::from_index);
         let config = Config {
