@@ -81,7 +81,9 @@ impl Upload {
         traffic: &Traffic,
     ) {
         self.line.update(&mut ctx.line, traffic.line);
+        // Pieces measure the line by using it, and padding would only delay them.
         if ctx.policy.restraint == Restraint::None
+            && traffic.fetching.is_empty()
             && let Some(trial) = self.line.poll_trial(now, self.wants_more)
         {
             ctx.relay(opus_relay::Command::Line(trial));
@@ -180,11 +182,9 @@ impl Upload {
     ) -> bool {
         let gauge = self.gauges.get(&membership.overlay);
         let is_flowing = gauge.map_or(0, Gauge::age_s) > 0 && load.rate > 0;
-        // Pieces measure the line by using it, and padding would only delay them.
-        let is_on_tree = membership.share.fetching.is_none();
         let is_line = membership.uplink(ctx).is_some_and(|uplink| uplink.is_line);
 
-        is_flowing && is_on_tree && is_line && load.children >= allotted.cap.into()
+        is_flowing && is_line && load.children >= allotted.cap.into()
     }
 
     /// At the root: computes the stream rate, and announces it if it changed.
