@@ -356,7 +356,7 @@ pub enum Event {
         /// Initially `false`.
         is_shed: bool,
     },
-    /// A receiver still fetches a local file that has ended. Emitted at most once a second.
+    /// A receiver fetches a file here, which may outlast the local programs. At most once a second.
     FileRequested {
         /// The overlay.
         overlay: OverlayId,

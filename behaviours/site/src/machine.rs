@@ -335,6 +335,7 @@ impl Site {
             Timer::Report(overlay) => self.if_member(overlay, |it, ctx| it.report_self(ctx, now)),
             Timer::Flush(overlay) => self.if_member(overlay, Membership::flush_reports),
             Timer::Drain(overlay) => self.on_drained(now, overlay),
+            Timer::Served(overlay) => senders::on_served(self, now, overlay),
             Timer::Help(overlay) => self.if_member(overlay, |it, ctx| it.on_help_timer(ctx, now)),
             Timer::Plan(overlay) => self.plans().on_timer(now, overlay),
             Timer::Assignments => self.plans().expire_assignments(now),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use opus_core::OverlayId;
 
 /// Number of [`Timer`] variants that exist once per overlay, and once per node.
-const TIMERS_PER_OVERLAY: usize = 12;
+const TIMERS_PER_OVERLAY: usize = 13;
 const TIMERS_PER_NODE: usize = 8;
 /// Maximum number of doublings in a backoff. Any configured maximum is reached earlier.
 const DOUBLINGS_MAX: u32 = 16;
@@ -31,6 +31,8 @@ pub(crate) enum Timer {
     Flush(OverlayId),
     /// The drain time after the source detached has passed.
     Drain(OverlayId),
+    /// No partner has requested a piece of a file for a while.
+    Served(OverlayId),
     /// Request a helper, because there is still no parent.
     Help(OverlayId),
     /// Maintain the plan of an overlay rooted here.
@@ -69,6 +71,7 @@ impl Timer {
             Self::Report,
             Self::Flush,
             Self::Drain,
+            Self::Served,
             Self::Help,
             Self::Plan,
             Self::Census,
@@ -92,6 +95,7 @@ impl Timer {
             Self::Report(_) => "report",
             Self::Flush(_) => "flush",
             Self::Drain(_) => "drain",
+            Self::Served(_) => "served",
             Self::Help(_) => "help",
             Self::Plan(_) => "plan",
             Self::Assignments => "duties",

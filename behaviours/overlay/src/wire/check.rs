@@ -38,7 +38,10 @@ impl Wire for Message {
             Body::Flip(reversal) => reversal.check(),
             Body::Beat(heartbeat) => match &mut **heartbeat {
                 Heartbeat::Down(down) => down.check(),
-                Heartbeat::Up(up) => up.check(),
+                Heartbeat::Up(up) => {
+                    up.clamp();
+                    Ok(())
+                }
             },
             Body::Leave(leave) => leave.to.as_ref().map_or(Ok(()), Contact::check),
             Body::Mesh(mesh) => mesh.check(),
@@ -139,14 +142,13 @@ impl Down {
 }
 
 impl Up {
-    fn check(&mut self) -> Result<(), Malformed> {
+    fn clamp(&mut self) {
         clamp_slack(&mut self.slack_us);
         clamp_direct(&mut self.direct_us);
         self.rtt_us = self.rtt_us.min(RTT_US_MAX);
         clamp_cost(&mut self.next_best_us);
         clamp_position(&mut self.position);
         self.sums.clamp();
-        Ok(())
     }
 }
 

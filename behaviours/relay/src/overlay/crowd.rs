@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use opus_core::Time;
-use opus_crowd::{Message, PieceId, PartnerStep};
+use opus_crowd::{Message, PartnerStep, PieceId};
 use opus_model::Class;
 
 use super::{

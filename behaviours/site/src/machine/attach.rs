@@ -299,7 +299,10 @@ impl Site {
         self.end_attachments(now, overlay, None, why);
         holders::release_site(&mut self.router(), overlay, true);
         self.withdraw(now, overlay);
-        self.if_member(overlay, |it, _| it.programs.keeps_frames = false);
+        self.if_member(overlay, |membership, _| {
+            membership.programs.keeps_frames = false;
+            membership.programs.serves_file = false;
+        });
         self.stop_helping(now, overlay);
         self.leave_if_unneeded(now, overlay);
     }

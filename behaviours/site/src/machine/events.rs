@@ -327,7 +327,7 @@ impl Site {
             }
             &opus_relay::Event::Shed { overlay, is_shed } => self.on_shed(now, overlay, is_shed),
             &opus_relay::Event::FileRequested { overlay } => {
-                senders::prolong_draining(self, now, overlay);
+                senders::on_file_requested(self, now, overlay);
             }
             opus_relay::Event::Lost { overlay, seq } => {
                 let what = format!("lost frames before sequence {seq}");

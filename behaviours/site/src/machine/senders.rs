@@ -21,6 +21,10 @@ use crate::{
 /// replacing it takes longer than a program should wait for its reply.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A receiver stays for this long after the last request for a piece. The fastest lines finish
+/// first, and the slower members need them most.
+const SERVED_AFTER: Duration = Duration::from_secs(3);
+
 /// Attaches an admitted source or peer.
 pub(super) fn attach(site: &mut Site, now: Time, overlay: OverlayId, att: u32) {
     let other_root = site.other_root(overlay).map(|it| it.root.clone());
@@ -149,8 +153,34 @@ pub(super) fn detach(site: &mut Site, now: Time, overlay: OverlayId, att: u32) {
     }
 }
 
-/// Keeps a draining root for another `keep_s`, because a receiver still fetches its file.
-pub(super) fn prolong_draining(site: &mut Site, now: Time, overlay: OverlayId) {
+/// Keeps this node in the overlay after its programs, because a receiver still fetches a file.
+pub(super) fn on_file_requested(site: &mut Site, now: Time, overlay: OverlayId) {
+    // A permit to stay ends with its program.
+    let is_open = site.spec(overlay).is_some_and(|spec| spec.access.is_none());
+    let Some(membership) = site.memberships.get_mut(overlay) else {
+        return;
+    };
+
+    if membership.is_rooted() {
+        prolong_draining(site, now, overlay);
+    } else if is_open && membership.programs.needs_tree() && !site.ctx.draining {
+        membership.programs.serves_file = true;
+        site.ctx
+            .timers
+            .set(Timer::Served(overlay), now + SERVED_AFTER);
+    }
+}
+
+/// Lets a node go that has stayed only to serve a file.
+pub(super) fn on_served(site: &mut Site, now: Time, overlay: OverlayId) {
+    site.if_member(overlay, |membership, _| {
+        membership.programs.serves_file = false
+    });
+    site.leave_if_unneeded(now, overlay);
+}
+
+/// Keeps a draining root for another `keep_s`.
+fn prolong_draining(site: &mut Site, now: Time, overlay: OverlayId) {
     let until = now + site.spec(overlay).map_or(Duration::ZERO, census::keep_time);
     let timers = &mut site.ctx.timers;
     if timers

@@ -5,7 +5,7 @@ use std::time::Duration;
 use opus_apps::Spec;
 use opus_core::{Contact, HomeRouter, OverlayId};
 use opus_overlay::SampledMember;
-use opus_relay::{PartnerCandidate, Command, CrowdCommand};
+use opus_relay::{Command, CrowdCommand, PartnerCandidate};
 
 use crate::ctx::{Ctx, Interest};
 

@@ -447,6 +447,7 @@ impl Membership {
         self.reports.clear();
         self.senders.clear();
         self.programs.keeps_frames = false;
+        self.programs.serves_file = false;
         ctx.timers.clear(Timer::Report(overlay));
         ctx.timers.clear(Timer::Flush(overlay));
         let id = ctx.next_id();

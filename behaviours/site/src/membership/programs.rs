@@ -24,7 +24,9 @@ pub(crate) struct LocalPrograms {
     pub(crate) standbys: VecDeque<u32>,
     /// Whether this node stays in the overlay for the kept frames of senders that have ended.
     pub(crate) keeps_frames: bool,
-    /// Indices of these senders, at most `SENDERS_MAX`. Overflow: the lowest is forgotten.
+    /// Whether this node stays in the overlay because partners still fetch a file from it.
+    pub(crate) serves_file: bool,
+    /// Indices of the ended senders, at most `SENDERS_MAX`. Overflow: the lowest is forgotten.
     pub(crate) ended: BTreeSet<u16>,
 }
 
@@ -96,7 +98,7 @@ impl LocalPrograms {
 
     /// Returns whether this node must be a member of the tree.
     pub(crate) fn needs_tree(&self) -> bool {
-        !self.sinks.is_empty() || !self.senders.is_empty() || self.keeps_frames
+        !self.sinks.is_empty() || !self.senders.is_empty() || self.keeps_frames || self.serves_file
     }
 
     /// Returns whether a program only receives.

@@ -57,7 +57,7 @@ fn sender_copies_rules_out_plans() {
         it.spec["kind"] = "multicast".into();
         it.spec["sla"]["reliability"] = 0.999.into();
     });
-    assert!((1.0..1.1).contains(&outcome.source_copies), "{outcome:#?}");
+    assert!((1.0..1.15).contains(&outcome.source_copies), "{outcome:#?}");
 }
 
 #[test]

@@ -149,12 +149,18 @@ impl FlowFiles {
         self.is_piece_lost = now.since(file.progress.1) >= patience;
     }
 
-    /// Keeps the file for longer, and with it the source's place as the root.
+    /// Keeps the file for longer, and with it this node's place in the overlay.
     pub(in crate::complete) fn on_file_requested(&mut self, role: Role, ctx: &mut Ctx<'_>) {
         let file = self.latest.as_mut().filter(|file| file.is_kept());
         if let Some(file) = file.filter(|file| file.requested + REPORT_INTERVAL <= ctx.now) {
             file.requested = ctx.now;
-            if file.closed.is_some() && role == Role::Source {
+            // The source has its program until the file closes, and a receiver is needed until then.
+            let is_needed = if role == Role::Source {
+                file.closed.is_some()
+            } else {
+                file.closed.is_none() && file.is_pieces()
+            };
+            if is_needed {
                 let overlay = self.name.id.overlay;
                 ctx.out.emit(Event::FileRequested { overlay });
             }
