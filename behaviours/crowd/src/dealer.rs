@@ -23,6 +23,7 @@ const ECHO_ASSUMED: Duration = Duration::from_millis(600);
 const ECHO_MARGIN: Duration = Duration::from_millis(200);
 /// A partner whose piece had no echo gets no further ones for this long: of a file, of a stream.
 const REST: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
+const DEPARTED_MAX: usize = 256;
 /// Differences between echo times below this are noise.
 const ECHO_NOISE: Duration = Duration::from_millis(100);
 /// The source of a file offers its pieces once it has dealt none for this long.
@@ -44,6 +45,8 @@ pub(crate) struct Dealer {
     hidden: BTreeMap<u64, Time>,
     /// One entry for each partner that was dealt a piece.
     hands: BTreeMap<NodeId, Hand>,
+    /// The end of the rest of former partners, at most [`DEPARTED_MAX`]. Overflow: it is forgotten.
+    departed: BTreeMap<NodeId, Time>,
     usual_echo: Duration,
     last_hand: NodeId,
     dealt_at: Option<Time>,
@@ -86,6 +89,7 @@ impl Dealer {
             watched: BTreeMap::new(),
             hidden: BTreeMap::new(),
             hands: BTreeMap::new(),
+            departed: BTreeMap::new(),
             usual_echo: ECHO_ASSUMED,
             last_hand: NodeId([0; 32]),
             dealt_at: None,
@@ -118,8 +122,15 @@ impl Dealer {
         }
     }
 
-    pub(crate) fn on_partner_gone(&mut self, peer: NodeId) {
-        self.hands.remove(&peer);
+    pub(crate) fn on_partner_gone(&mut self, now: Time, peer: NodeId) {
+        // A rest outlasts the partnership, or a new greeting would end it.
+        self.departed.retain(|_, until| now < *until);
+        let rest = self.hands.remove(&peer).map(|hand| hand.rests_until);
+        if let Some(until) = rest.filter(|&until| now < until && self.departed.len() < DEPARTED_MAX)
+        {
+            self.departed.insert(peer, until);
+        }
+
         for deal in self.watched.values_mut().filter(|deal| deal.latest == peer) {
             deal.unconfirmed_bytes = None;
         }
@@ -357,7 +368,8 @@ impl Dealer {
     /// Whether `peer` rests, and its echo time. An untried partner counts as somewhat slow.
     fn merit(&self, now: Time, peer: NodeId) -> (bool, Duration) {
         let known = |hand: &Hand| (now < hand.rests_until, hand.echo);
-        let untried = (false, self.usual_echo * 5 / 4);
+        let has_left = self.departed.get(&peer).is_some_and(|&until| now < until);
+        let untried = (has_left, self.usual_echo * 5 / 4);
         self.hands.get(&peer).map_or(untried, known)
     }
 

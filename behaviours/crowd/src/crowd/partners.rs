@@ -227,7 +227,7 @@ impl Crowd {
             .values_mut()
             .filter_map(|flow| flow.dealer.as_mut())
         {
-            dealer.on_partner_gone(peer);
+            dealer.on_partner_gone(now, peer);
         }
 
         if !self.neighbours.contains(&peer) {

@@ -315,11 +315,14 @@ impl Crowd {
             return true;
         };
         if self.bulk.is_file() {
-            let is_admitted = partner.is_needy() || !dealer.is_dealing(now);
-            if is_admitted {
+            if !dealer.is_dealing(now) {
                 dealer.undealt.remove(&piece.number);
+                return true;
             }
-            return is_admitted;
+
+            // Anybody can claim to be needy, so that neither displaces nor replaces a deal.
+            let is_line_free = self.uplink.backlog(now) < self.bulk.queue_max() / 2;
+            return partner.is_needy() && (is_line_free || partner.is_local);
         }
         dealer.ration.spend(demand.bytes, RATION_SPARE)
     }

@@ -183,7 +183,7 @@ fn piece_is_dealt_again_when_its_receiver_leaves() {
         let mut table = Table::new(bulk, 5);
         let gone = table.publish(0).unwrap();
         table.partners.remove(&gone);
-        table.dealer.on_partner_gone(gone);
+        table.dealer.on_partner_gone(Time::ZERO, gone);
         table.review_after(1);
 
         assert!(table.deal(0).is_some());

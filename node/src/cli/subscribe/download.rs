@@ -25,6 +25,8 @@ pub(super) struct FileDownload {
     style: ProgressStyle,
     /// The latest file with a length that began within the received frames.
     declared: Option<FileLine>,
+    /// The length of the file with which the output began.
+    first_bytes: Option<u64>,
 }
 
 impl FileDownload {
@@ -35,6 +37,7 @@ impl FileDownload {
             flow,
             style,
             declared: None,
+            first_bytes: None,
         }
     }
 
@@ -71,6 +74,10 @@ impl FileDownload {
         let files = progress::files(&self.client, &self.app, self.flow).await;
         self.note(&files, counts);
 
+        // After a restart of its node, the source declares the rest as a file of its own.
+        if self.first_bytes == Some(counts.bytes) {
+            return Ok(());
+        }
         self.declared.map_or(Ok(()), |file| compare(&file, counts))
     }
 
@@ -78,6 +85,9 @@ impl FileDownload {
         let received = files.iter().filter(|file| begins_within(file, counts));
         let latest = received.max_by_key(|file| file.first).copied();
         self.declared = latest.or(self.declared);
+
+        let first = files.iter().find(|file| Some(file.first) == counts.first);
+        self.first_bytes = first.and_then(|file| file.bytes).or(self.first_bytes);
     }
 }
 

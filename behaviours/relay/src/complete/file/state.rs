@@ -155,10 +155,14 @@ impl FlowFiles {
         if let Some(file) = file.filter(|file| file.requested + REPORT_INTERVAL <= ctx.now) {
             file.requested = ctx.now;
             // The source has its program until the file closes, and a receiver is needed until then.
+            // One that was cancelled early must not go on fetching.
+            let is_nearly_whole = file
+                .bytes
+                .is_some_and(|bytes| file.fetched_bytes >= bytes / 10 * 9);
             let is_needed = if role == Role::Source {
                 file.closed.is_some()
             } else {
-                file.closed.is_none() && file.is_pieces()
+                file.closed.is_none() && file.is_pieces() && is_nearly_whole
             };
             if is_needed {
                 let overlay = self.name.id.overlay;
