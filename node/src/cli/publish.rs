@@ -20,7 +20,7 @@ use clap::Args;
 use opus_config::units;
 use opus_ipc::{
     Code,
-    client::{Batch, CallError, Client, SendTotals, Sender},
+    client::{CallError, Client, SendTotals, Sender},
     message::{
         As, AttachParams, Attached, MemberEvent, MemberState, MembersParams, crowd::CROWD_FEATURE,
     },
@@ -190,14 +190,7 @@ async fn send_all(
                 Ok(())
             }
             step = sender.progress() => step,
-            batch = input.next(), if has_room => {
-                let batch = batch?;
-                // Input that outruns its reader is bulk, unlike a live feed.
-                if !args.lines && batch.bytes() == Batch::BYTES_MAX {
-                    sender.begin_file(None);
-                }
-                sender.send(batch).await
-            }
+            batch = input.next(), if has_room => sender.send(batch?).await,
         };
         while let Err(error) = step {
             match sender.reattach(error).await {

@@ -59,7 +59,7 @@ pub struct Scenario {
     /// Faults of agents. Each gets a run of its own, in place of the drawn faults.
     #[serde(default)]
     pub faulty: Vec<AgentFault>,
-    /// Whether the complete stream is a file of unknown length, whose pieces partners fetch.
+    /// Whether the complete stream is a file, whose pieces partners fetch.
     #[serde(default)]
     pub has_file: bool,
 }

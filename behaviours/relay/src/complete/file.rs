@@ -5,7 +5,7 @@
 //! tree carries the acknowledgements, and a [`FileNote`] that tells each child of the file.
 //!
 //! A member without room on disk keeps [`MEMORY_BYTES`], and a source without room waits for the
-//! slowest receiver. A file of unknown length is kept like any other stream.
+//! slowest receiver. A file of unknown length follows the tree like any other stream.
 //!
 //! `state` and `disk` keep the files. This file connects them to the ring and the crowd.
 

@@ -15,6 +15,9 @@ use crate::{
     programs::{LOST_BEFORE, taken},
 };
 
+/// The declared length of a file, which its source never reaches.
+const FILE_BYTES: u64 = 16 << 20;
+
 /// The programs of all applications. A replica of the service only attaches here.
 #[derive(Debug)]
 pub(super) struct StreamPrograms(Vec<StreamProgram>);
@@ -104,7 +107,8 @@ impl StreamPrograms {
         if network.has_file && (program.app, program.role) == (App::Complete, Role::Source) {
             let overlay = network.overlay(program.app);
             network.driver.mutate(program.node, |host, now| {
-                host.begin_file(now, overlay, None);
+                host.set_disk_room(u64::MAX);
+                host.begin_file(now, overlay, Some(FILE_BYTES));
             });
         }
         if program.role == Role::Sink && program.since.is_none() {

@@ -154,8 +154,8 @@ impl FlowFiles {
         let file = self.latest.as_mut().filter(|file| file.is_kept());
         if let Some(file) = file.filter(|file| file.requested + REPORT_INTERVAL <= ctx.now) {
             file.requested = ctx.now;
-            // The source has its program until the file closes, and a receiver is needed until then.
-            // One that was cancelled early must not go on fetching.
+            // The source has its program until the file closes. A receiver is needed until then,
+            // but one that was cancelled early must not go on fetching.
             let is_nearly_whole = file
                 .bytes
                 .is_some_and(|bytes| file.fetched_bytes >= bytes / 10 * 9);
@@ -327,8 +327,9 @@ impl SharedFile {
         }
     }
 
+    /// A file of unknown length is not kept, so only the tree could tell where a new sink starts.
     pub(super) fn is_pieces(&self) -> bool {
-        self.bytes.is_none_or(|bytes| bytes >= PIECES_FROM_BYTES)
+        self.bytes.is_some_and(|bytes| bytes >= PIECES_FROM_BYTES)
     }
 
     /// Whether all its frames stay available.
