@@ -174,7 +174,7 @@ pub(super) fn on_file_requested(site: &mut Site, now: Time, overlay: OverlayId) 
 /// Lets a node go that has stayed only to serve a file.
 pub(super) fn on_served(site: &mut Site, now: Time, overlay: OverlayId) {
     site.if_member(overlay, |membership, _| {
-        membership.programs.serves_file = false
+        membership.programs.serves_file = false;
     });
     site.leave_if_unneeded(now, overlay);
 }
