@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use opus_core::NodeId;
+
 use super::{OVERLAY, World, id};
 use crate::{Capacity, Command, SenderLimit};
 
@@ -54,8 +56,13 @@ pub(super) fn children_of(world: &World, parent: usize) -> Vec<usize> {
 fn leaf_reaches_a_backup_in_one_round_trip() {
     let mut world = settled(1);
     let parents = world.parents();
+    // An ancestor with a free slot could be a backup itself.
+    let is_full = |ancestor: &NodeId| {
+        *ancestor == id(0) || children_of(&world, ancestor.index() as usize).len() >= 4
+    };
     let is_deep_leaf = |&index: &usize| {
-        children_of(&world, index).is_empty() && world.status(index).unwrap().path.len() > 3
+        let path = world.status(index).unwrap().path;
+        children_of(&world, index).is_empty() && path.len() > 2 && path[1..].iter().all(is_full)
     };
     let leaf = (1..NODES).find(is_deep_leaf).unwrap();
     let ancestors = world.status(leaf).unwrap().path;

@@ -1,5 +1,6 @@
 //! Frames between nodes behind home routers, over helpers.
 
+use opus_core::{Hint, HomeRouter};
 use opus_site::{AppState, help};
 
 use super::*;
@@ -109,6 +110,7 @@ fn one_helper_takes_sixty_homes_from_a_source_with_one_copy() {
     for source in [0, 61] {
         let mut world = World::with_helpers(60, 2, 4, &[]);
         for at in 0..60 {
+            world.site(at, Command::Hint(Hint::behind(HomeRouter::ChangesPorts)));
             world.help(at, help::Command::Helpers(vec![Contact::bare(node(60))]));
         }
         (world.reliability, world.deadline_ms, world.source) = (0.0, 8_000, source);
