@@ -21,6 +21,7 @@ use std::{
 
 use clap::Args;
 use opus_config::units;
+use opus_core::NodeId;
 use opus_ipc::{
     client::{CallError, Client, Counts, Receiver},
     message::{As, NodeStatus},
@@ -172,7 +173,8 @@ async fn receive(
         return Ok(None);
     }
     let (activity, mut activities) = watch::channel(Counts::default());
-    let mut receiving = pin!(write_all(receiver, writer, &activity, args));
+    let source = download.source.clone();
+    let mut receiving = pin!(write_all(receiver, writer, &activity, &source, args));
     let is_file = args.needs_whole_stream();
     let signal = tokio::select! {
         done = &mut receiving => return done.map(|()| None).map_err(Failure::from),
@@ -196,6 +198,7 @@ async fn write_all(
     receiver: &mut Receiver,
     writer: &Writer,
     activity: &watch::Sender<Counts>,
+    source: &watch::Sender<Option<NodeId>>,
     args: &SubscribeArgs,
 ) -> Result<(), CallError> {
     loop {
@@ -211,6 +214,9 @@ async fn write_all(
         }
         for warning in &arrival.warnings {
             print_error(&warning.to_string());
+        }
+        if let Some(message) = &arrival.message {
+            source.send_replace(Some(message.src));
         }
         if arrival.message.is_some() || arrival.is_end {
             writer.write(arrival.message.map(|it| it.data)).await;

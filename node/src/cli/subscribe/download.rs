@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 
+use opus_core::NodeId;
 use opus_ipc::{
     client::{Client, Counts},
     message::crowd::FileLine,
@@ -23,6 +24,8 @@ pub(super) struct FileDownload {
     app: String,
     flow: u8,
     style: ProgressStyle,
+    /// The source of the latest frame. The node may also list files of earlier sources.
+    pub(super) source: watch::Sender<Option<NodeId>>,
     /// The latest file with a length that began within the received frames.
     declared: Option<FileLine>,
     /// The length of the file with which the output began.
@@ -36,6 +39,7 @@ impl FileDownload {
             app: app.to_owned(),
             flow,
             style,
+            source: watch::Sender::new(None),
             declared: None,
             first_bytes: None,
         }
@@ -82,11 +86,14 @@ impl FileDownload {
     }
 
     fn note(&mut self, files: &[FileLine], counts: &Counts) {
-        let received = files.iter().filter(|file| begins_within(file, counts));
+        let source = *self.source.borrow();
+        let mut files = files.iter().filter(|file| Some(file.src) == source);
+
+        let received = files.clone().filter(|file| begins_within(file, counts));
         let latest = received.max_by_key(|file| file.first).copied();
         self.declared = latest.or(self.declared);
 
-        let first = files.iter().find(|file| Some(file.first) == counts.first);
+        let first = files.find(|file| Some(file.first) == counts.first);
         self.first_bytes = first.and_then(|file| file.bytes).or(self.first_bytes);
     }
 }
@@ -117,8 +124,6 @@ fn compare(file: &FileLine, counts: &Counts) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use opus_core::NodeId;
-
     use super::*;
 
     fn file(first: u64, bytes: Option<u64>) -> FileLine {
