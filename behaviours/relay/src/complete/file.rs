@@ -171,6 +171,8 @@ impl Complete {
         let (now, first, began, closed) = (ctx.now, file.first, file.began, file.closed);
         let is_owed = |since: &Since| closed.is_none_or(|at| since.includes(now, now.since(at)));
 
+        // Pieces displace the frames before them, so a search for those would report a false gap.
+        let may_follow = first > incarnation_start(first) && !file.is_pieces();
         let mut is_needed = false;
         for cursor in self
             .cursors
@@ -182,7 +184,7 @@ impl Complete {
             };
 
             is_needed = true;
-            if since.includes(now, now.since(began)) && first > incarnation_start(first) {
+            if may_follow && since.includes(now, now.since(began)) {
                 // It may be owed earlier streams too.
                 cursor
                     .seek
