@@ -22,8 +22,8 @@ use crate::{
     context::ControlHeader,
     flow::FlowRef,
     header::{
-        BODY_BYTES, DELAY_ACK, FrameKind, HEADER_BYTES, Header, Hop, PARALLEL, data_of, rewrite,
-        tag_and_seq,
+        BODY_BYTES, DELAY_ACK, FrameKind, HEADER_BYTES, Header, Hop, PARALLEL, SIGNATURE_BYTES,
+        data_of, is_piece, rewrite, tag_and_seq,
     },
     overlay::failover::wire::EDGE_TAG,
     peer::{
@@ -114,7 +114,8 @@ impl Forward {
             if let Some(ended) = run.take_if(|(last, _)| *last != tag) {
                 report(ended);
             }
-            run.get_or_insert((tag, 0)).1 += payload as u64;
+            let signature = usize::from(is_piece(&head[4..])) * SIGNATURE_BYTES;
+            run.get_or_insert((tag, 0)).1 += payload.saturating_sub(signature) as u64;
         }
         if let Some(ended) = run {
             report(ended);
