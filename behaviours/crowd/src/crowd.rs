@@ -22,11 +22,13 @@ use crate::{
     search::PartnerSearch,
     shedding::Shedding,
     uplink::CrowdUplink,
-    wire::{NUMBER_END, Standing},
+    wire::{Feeding, NUMBER_END, Standing},
 };
 
 /// Interval of the work on partnerships.
 const UPKEEP_INTERVAL: Duration = Duration::from_millis(500);
+/// A pressed node replaces its worst partner this soon.
+const PRESSED_ROTATION: Duration = Duration::from_secs(1);
 
 /// One node's part in the crowd of one overlay. See the [crate documentation](crate).
 ///
@@ -84,7 +86,7 @@ impl Crowd {
                 serves: true,
                 is_alone: true,
                 is_stalled: false,
-                yields: false,
+                feeding: Feeding::Fed,
             },
             lends: true,
             neighbours: BTreeSet::new(),
@@ -174,6 +176,14 @@ impl Crowd {
         if let Some(state) = self.flows.get_mut(&piece.flow) {
             state.hasten(piece.number);
             self.request(now);
+        }
+    }
+
+    /// Records that the node holds the parity of `group`, and can thus rebuild any one of these
+    /// pieces. It then requests all but one of them.
+    pub fn on_parity(&mut self, flow: u64, group: Range<u64>) {
+        if let Some(state) = self.flows.get_mut(&flow) {
+            state.protected.insert(group.end, group.start);
         }
     }
 
@@ -279,28 +289,34 @@ impl Crowd {
         self.shedding.on_missed(count);
     }
 
-    /// Lets the node rest during an overload of a stream, and return afterwards.
+    /// Lets the node make way during an overload of a stream, and return afterwards.
     fn review_shedding(&mut self, now: Time) {
         if self.bulk.is_file() {
             return;
         }
 
-        let (was_shed, was_resting) = (self.shedding.is_shed(), self.shedding.is_resting());
+        let (was_shed, was_assisting) = (self.shedding.is_shed(), self.shedding.is_assisting());
         let serving = self.partners.values().filter(|partner| partner.serves());
         if !self.shedding.review(now, serving.count(), &mut self.rng) {
             return;
         }
 
         // A node that returns must not request all that it has skipped.
+        let has_returned = was_assisting && !self.shedding.is_assisting();
         for (&tag, flow) in &mut self.flows {
             let announcements = self.partners.values();
             let announcements = announcements.filter_map(|partner| partner.announcement(tag));
             let ends = announcements.map(|latest| latest.offers.span().end);
-            flow.skip_offered(ends.filter(|_| was_resting).collect());
+            flow.skip_offered(ends.filter(|_| has_returned).collect());
+        }
+
+        // Other partners may have the upload that these lack.
+        if self.shedding.is_pressed() {
+            self.timers.rotate_at = self.timers.rotate_at.min(now + PRESSED_ROTATION);
         }
 
         self.set_standing(Standing {
-            yields: self.shedding.yields(),
+            feeding: self.shedding.feeding(),
             ..self.standing
         });
         if self.shedding.is_shed() != was_shed {

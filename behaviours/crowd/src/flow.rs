@@ -34,7 +34,7 @@ pub(crate) struct CrowdFlow {
     pub(crate) served_from: u64,
     /// The range in which missing pieces are requested.
     pub(crate) wanted: Range<u64>,
-    /// Of a stream: pieces before this one passed while the node rested, and are not requested.
+    /// Of a stream: pieces before this one passed while the node assisted, and are not requested.
     skipped_to: u64,
     /// When the start of `wanted` last moved, or the range was empty.
     pub(crate) advanced_at: Time,
@@ -52,6 +52,8 @@ pub(crate) struct CrowdFlow {
     usual_bytes: usize,
     /// Of a stream: the held pieces.
     pub(crate) live: BTreeMap<u64, StoredPiece>,
+    /// Of a stream: the number of each held parity piece, and the start of the group before it.
+    pub(crate) protected: BTreeMap<u64, u64>,
     /// Present at the source.
     pub(crate) dealer: Option<Box<Dealer>>,
 }
@@ -76,6 +78,7 @@ impl CrowdFlow {
             withheld: BTreeMap::new(),
             usual_bytes: PIECE_BYTES,
             live: BTreeMap::new(),
+            protected: BTreeMap::new(),
             dealer: None,
         }
     }
@@ -99,6 +102,7 @@ impl CrowdFlow {
     pub(crate) fn forget(&mut self, numbers: &Range<u64>) {
         self.held.remove(numbers);
         self.live.retain(|number, _| !numbers.contains(number));
+        self.protected.retain(|number, _| !numbers.contains(number));
         if let Some(dealer) = &mut self.dealer {
             dealer.forget(numbers);
         }
@@ -124,6 +128,16 @@ impl CrowdFlow {
 
     pub(crate) fn lacks(&self, number: u64) -> bool {
         self.wanted.contains(&number) && !self.held.contains(number)
+    }
+
+    /// Whether parity will yield piece `number` once the open requests are answered.
+    pub(crate) fn will_rebuild(&self, number: u64) -> bool {
+        let Some((&end, &start)) = self.protected.range(number + 1..).next() else {
+            return false;
+        };
+
+        let is_coming = |other| self.held.contains(other) || self.requested.contains(&other);
+        start <= number && (start..end).all(|other| other == number || is_coming(other))
     }
 
     /// Whether `offers` has a piece that is missing and wanted, be it requested or not.

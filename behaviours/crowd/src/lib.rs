@@ -6,7 +6,7 @@
 //!
 //! The source *deals* each piece once, and hides it until it has had time to spread. A piece that
 //! other partners do not announce has no *echo*, and is dealt again. Where the uplinks cannot feed
-//! all members of a stream, every node serves them in the same order, so that most stay whole.
+//! all members of a stream, some give it up and assist, so that the others stay whole.
 //!
 //! [`Crowd`] knows pieces by their flow and number. Its driver stores, verifies and transmits
 //! them: `opus-relay` for files and streams, and `opus-fetch` for hosted content. It is driven like
@@ -43,5 +43,5 @@ pub use crate::{
     crowd::Crowd,
     kind::Bulk,
     set::PieceSet,
-    wire::{Announcement, FlowNote, Message, PartnerStep, Standing},
+    wire::{Announcement, Feeding, FlowNote, Message, PartnerStep, Standing},
 };

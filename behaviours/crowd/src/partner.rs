@@ -11,7 +11,7 @@ use crate::{
     command::PieceId,
     kind::{Bulk, PIECE_BYTES},
     window::Window,
-    wire::{Announcement, FlowNote, NUMBERS_MAX, Standing},
+    wire::{Announcement, Feeding, FlowNote, NUMBERS_MAX, Standing},
 };
 
 /// The round trip that is assumed until the partner has answered the greeting.
@@ -74,7 +74,7 @@ pub(crate) struct PartnerOutbox {
     pub(crate) serial: u64,
     /// Whether the driver knows that a message waits.
     pub(crate) is_due: bool,
-    /// A present announcement is a placeholder, which is filled when the message leaves.
+    /// Announcements are empty here, and get their content when the message leaves.
     pub(crate) notes: BTreeMap<u64, FlowNote>,
 }
 
@@ -141,6 +141,12 @@ impl Partner {
 
     pub(crate) fn serves(&self) -> bool {
         self.standing.is_some_and(|standing| standing.serves)
+    }
+
+    /// Whether it was shed from a stream, and has only a few pieces.
+    pub(crate) fn assists(&self) -> bool {
+        self.standing
+            .is_some_and(|standing| standing.feeding == Feeding::Assisting)
     }
 
     /// Whether it cannot wait for pieces to reach it through other members.

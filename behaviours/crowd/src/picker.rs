@@ -14,6 +14,7 @@ use crate::{
 
 /// Degrees of rarity. The last one has all pieces with at least that many other holders.
 const DEGREES: usize = 4;
+const RARE_DEGREES: usize = 2;
 /// The choice within a degree is among this many of its oldest pieces.
 const CHOICES: usize = 16;
 /// A piece with one holder fewer may lie this many pieces further on.
@@ -28,6 +29,8 @@ pub(crate) struct Choice<'a> {
     /// The numbers to search, from `offers`.
     pub(crate) range: Range<u64>,
     pub(crate) offers: &'a PieceSet,
+    /// Whether only pieces that at most one other partner offers are of use.
+    pub(crate) only_rare: bool,
     /// The offers of the other reliable partners.
     pub(crate) others: &'a [&'a PieceSet],
     /// Pieces in any of these sets are left to other partners.
@@ -57,12 +60,19 @@ impl Choice<'_> {
         };
         let degrees = self.by_rarity((start..end).chain(first..start));
 
-        let drawn = (0..).zip(&degrees).filter_map(|(degree, pieces)| {
-            let last = pieces.len().checked_sub(1)?;
-            let number = pieces[rng.random_range(0..=last)];
-            let position = if is_ordered { number } else { 0 };
-            Some((position + degree * RARITY_PIECES, number))
-        });
+        let useful = if self.only_rare {
+            RARE_DEGREES
+        } else {
+            DEGREES
+        };
+        let drawn = (0..)
+            .zip(&degrees[..useful])
+            .filter_map(|(degree, pieces)| {
+                let last = pieces.len().checked_sub(1)?;
+                let number = pieces[rng.random_range(0..=last)];
+                let position = if is_ordered { number } else { 0 };
+                Some((position + degree * RARITY_PIECES, number))
+            });
         drawn.min().map(|(_, number)| number)
     }
 
@@ -111,7 +121,9 @@ impl Choice<'_> {
     }
 
     fn is_free(&self, number: u64) -> bool {
-        !self.flow.requested.contains(&number) && !self.overdue.contains(&number)
+        !self.flow.requested.contains(&number)
+            && !self.overdue.contains(&number)
+            && !self.flow.will_rebuild(number)
     }
 }
 
@@ -128,6 +140,7 @@ mod tests {
             range: flow.wanted.clone(),
             offers: &offers.iter().copied().collect(),
             others: &[&other.iter().copied().collect()],
+            only_rare: false,
             spared: &[],
             overdue: &[3],
         };
@@ -152,6 +165,18 @@ mod tests {
         flow.held.insert(1);
         flow.requested.insert(2);
         assert_eq!(pick(&flow, &[0, 1, 2, 3, 500], &[]), None);
+    }
+
+    #[test]
+    fn parity_replaces_the_last_request_of_its_group() {
+        let mut flow = flow();
+        flow.protected.insert(13, 10);
+        flow.held.insert(10);
+        assert_eq!(pick(&flow, &[12], &[]), Some(12));
+
+        flow.requested.insert(11);
+        assert_eq!(pick(&flow, &[12], &[]), None);
+        assert_eq!(pick(&flow, &[9], &[]), Some(9));
     }
 
     #[test]

@@ -104,7 +104,7 @@ fn slow_member_delays_no_other_one() {
 
     // A child of the source and a parent itself, so it stays a partner of both.
     let mut net = Net::new(20, Bulk::File, 40);
-    net.members[1].up = 1;
+    net.members[1].up = 1.0;
     net.members[1].down = 4;
     let took = spread_file(&mut net, &others);
     assert!(took < usual.mul_f64(1.3), "{took:?}, usually {usual:?}");
@@ -202,51 +202,52 @@ fn source_stays_within_its_copies_despite_faked_echoes() {
     }
 }
 
-/// One member's second half of an overloaded stream.
-#[derive(Debug)]
-struct Overloaded {
-    delivered: f64,
-    is_told: bool,
-}
+/// Streams segments of 13 pieces and their parity to 30 members, whose uplinks have these
+/// proportions and can together feed 21. Returns the number that are whole after 50 s.
+fn whole_in_overload(proportion: impl Fn(u32) -> f64) -> usize {
+    let deadline = 8 * SECOND;
+    let mut net = Net::new(31, Bulk::Stream { deadline }, 40);
+    let sum: f64 = (0..30).map(&proportion).sum();
+    for (index, member) in (0..).zip(&mut net.members[1..]) {
+        member.up = 21.0 * 7.0 * proportion(index) / sum;
+    }
 
-/// Runs a stream to 30 members, whose uplinks can feed 21.
-fn overload() -> Vec<Overloaded> {
-    let mut net = Net::new(31, STREAM, 7);
-    net.members[SOURCE].up = 40;
     start_stream(&mut net);
-    stream(&mut net, 10, 44);
+    for _ in 0..50 {
+        net.publish(14);
+        net.run_for(2 * SECOND);
+    }
 
-    // The last pieces are still on their way.
-    let counted = 200..400;
-    let outcome = |member: &Member| Overloaded {
-        delivered: member.received.range(counted.clone()).count() as f64 / 200.0,
-        is_told: member.verdicts.last() == Some(&true),
+    // The last segments are still on their way.
+    let playable = |member: &Member| {
+        let pieces = |segment: u64| member.received.range(14 * segment..14 * segment + 14);
+        (25..47)
+            .filter(|&segment| pieces(segment).count() >= 13)
+            .count()
     };
-    net.members[1..].iter().map(outcome).collect()
+    for (index, member) in net.members.iter().enumerate().skip(1) {
+        let is_told = member.verdicts.last() == Some(&true);
+        assert!(is_told || playable(member) >= 11, "member {index} starves");
+    }
+    net.members[1..]
+        .iter()
+        .filter(|member| playable(member) == 22)
+        .count()
 }
 
 #[test]
 #[ignore = "slow"]
-fn overload_sheds_some_members_and_tells_them() {
-    let members = overload();
-    let count_from = |share: f64| {
-        let has_share = |member: &&Overloaded| member.delivered >= share;
-        members.iter().filter(has_share).count()
-    };
+fn overload_sheds_weak_members_and_tells_them() {
+    let whole = whole_in_overload(|index| if index % 10 < 3 { 8.0 } else { 0.7 });
+    assert!(whole >= 16, "{whole} are whole");
+}
 
-    // Seeds 1 to 5 give 6 to 9 whole members, 9 to 11 nearly whole ones, and 19 to 22 told ones.
-    let told = members.iter().filter(|member| member.is_told).count();
-    assert!(count_from(0.95) >= 4, "{members:?}");
-    assert!(count_from(0.8) >= 7, "{members:?}");
-    assert!((15..=24).contains(&told), "{members:?}");
-
-    // Few members get a share that uses the uplinks, but is too small to play.
-    assert!(count_from(0.3) - count_from(0.8) <= 7, "{members:?}");
-
-    for member in members {
-        assert!(member.is_told || member.delivered > 0.75, "{member:?}");
-        assert!(!member.is_told || member.delivered < 0.95, "{member:?}");
-    }
+/// No uplink carries the stream, so members are whole only if the shed ones assist.
+#[test]
+#[ignore = "slow"]
+fn overload_of_equal_lines_leaves_members_whole() {
+    let whole = whole_in_overload(|_| 1.0);
+    assert!(whole >= 10, "{whole} are whole");
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! Decides whether this node has the upload for another piece, and for whom.
 //!
 //! Transports hide their queues, so the node also computes when its line will be free. A stream is
-//! *overloaded* while partners are refused pieces that they have lacked for long. Partners then
-//! count by their [`Rank`], which is alike at all nodes: the same members stay whole everywhere,
-//! instead of all losing a part.
+//! *overloaded* while partners are refused pieces that they have lacked for long. Partners with
+//! few suppliers then count by their [`Place`], which is alike at all nodes: the same members stay
+//! whole everywhere, instead of all losing a part.
 
 use std::time::Duration;
 
@@ -13,21 +13,27 @@ use crate::kind::Bulk;
 
 /// The rate until the driver states one, bytes per second.
 const RATE_INITIAL: u64 = 1_000_000;
-/// An overload ends when no partner of the cut-off's rank or better was refused for this long.
+/// An overload ends when no partner of the cut-off's place or better was refused for this long.
 const OVERLOAD_TIME: Duration = Duration::from_secs(2);
+
+/// How a partner is served while the line is short of upload.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Rank {
+    /// In the order of the requests.
+    Equal,
+    /// By its place, because it has too few suppliers to make way by itself.
+    Ordered(Place),
+    /// Only by an idle line, because it returns after it was shed.
+    Last,
+}
 
 /// A partner's place during an overload. Lower is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Rank {
-    /// Members that feed many others come first, and those that serve nobody last.
-    pub(crate) tier: u8,
+pub(crate) struct Place {
+    /// Whether it serves nobody.
+    pub(crate) is_idle: bool,
     /// From the member's id.
     pub(crate) lot: u64,
-}
-
-impl Rank {
-    /// The tier of members that were shed. They cause no overload, and get nothing during one.
-    pub(crate) const YIELDING: u8 = 3;
 }
 
 /// A request for a piece, as far as the line is concerned.
@@ -48,8 +54,8 @@ pub(crate) struct CrowdUplink {
     free_at: Time,
     /// Bytes that the driver has yet to take.
     queued_bytes: usize,
-    /// During an overload: the best rank that was refused an old piece, and the overload's end.
-    cut_off: Option<(Rank, Time)>,
+    /// During an overload: the best place that was refused an old piece, and the overload's end.
+    cut_off: Option<(Place, Time)>,
 }
 
 impl CrowdUplink {
@@ -68,19 +74,24 @@ impl CrowdUplink {
     /// Decides on a request. An idle line takes any, except during an overload.
     pub(crate) fn admits(&mut self, now: Time, bulk: Bulk, demand: Demand) -> bool {
         let (backlog, limit) = (self.backlog(now), bulk.queue_max());
+        let has_room = backlog.is_zero() || backlog + self.time_of(demand.bytes) <= limit;
+        let place = match demand.rank {
+            Rank::Equal => return has_room,
+            Rank::Last => return backlog.is_zero(),
+            Rank::Ordered(place) => place,
+        };
+
         let cut_off = self.cut_off.filter(|&(_, until)| now < until);
         let is_admitted = match cut_off {
-            Some(_) if demand.rank.tier == Rank::YIELDING => return false,
-            None if demand.rank.tier == Rank::YIELDING => return backlog.is_zero(),
-            None => backlog.is_zero() || backlog + self.time_of(demand.bytes) <= limit,
-            Some((rank, _)) if demand.rank < rank => backlog <= 2 * limit,
-            Some((rank, _)) if demand.rank == rank => backlog <= limit,
+            None => has_room,
+            Some((cut, _)) if place < cut => backlog <= 2 * limit,
+            Some((cut, _)) if place == cut => backlog <= limit,
             // Better partners pause after a refusal, and must find the line free when they return.
             Some(_) => backlog.is_zero() && self.free_at + limit <= now,
         };
 
-        if !is_admitted && demand.is_old && cut_off.is_none_or(|(rank, _)| demand.rank <= rank) {
-            self.cut_off = Some((demand.rank, now + OVERLOAD_TIME));
+        if !is_admitted && demand.is_old && cut_off.is_none_or(|(cut, _)| place <= cut) {
+            self.cut_off = Some((place, now + OVERLOAD_TIME));
         }
         is_admitted
     }
@@ -117,7 +128,10 @@ mod tests {
         let (now, bytes) = (Time::from_millis(ms), 100_000);
         let demand = Demand {
             bytes,
-            rank: Rank { tier: 1, lot },
+            rank: Rank::Ordered(Place {
+                is_idle: false,
+                lot,
+            }),
             is_old,
         };
         let is_admitted = uplink.admits(now, STREAM, demand);
@@ -136,6 +150,23 @@ mod tests {
 
         uplink.set_rate(1_000);
         assert!(request(&mut uplink, 200, 1, false));
+    }
+
+    #[test]
+    fn returning_member_gets_only_an_idle_line() {
+        let mut uplink = CrowdUplink::IDLE;
+        assert!(request(&mut uplink, 0, 1, false));
+
+        let mut admits = |ms, rank| {
+            let demand = Demand {
+                bytes: 100_000,
+                rank,
+                is_old: true,
+            };
+            uplink.admits(Time::from_millis(ms), STREAM, demand)
+        };
+        assert!(admits(0, Rank::Equal) && !admits(0, Rank::Last));
+        assert!(admits(100, Rank::Last));
     }
 
     #[test]

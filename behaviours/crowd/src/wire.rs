@@ -29,7 +29,8 @@ const SERVES: u8 = 4;
 const ALONE: u8 = 8;
 const STALLED: u8 = 16;
 const REPLY: u8 = 32;
-const YIELDS: u8 = 64;
+const RETURNING: u8 = 64;
+const ASSISTING: u8 = 128;
 
 /// All that one partner has to tell another.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,10 +64,6 @@ pub enum PartnerStep {
 
 /// A member's situation. A false claim gains no more than an honest member gets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "each is an independent flag on the wire"
-)]
 pub struct Standing {
     /// Whether its owner lets it serve others.
     pub serves: bool,
@@ -74,8 +71,20 @@ pub struct Standing {
     pub is_alone: bool,
     /// Whether it has waited long for the next piece of a file, which no partner delivers.
     pub is_stalled: bool,
-    /// Whether it was shed from a stream, and takes only the upload that nobody else needs.
-    pub yields: bool,
+    /// Its part in an overload of a stream.
+    pub feeding: Feeding,
+}
+
+/// A member's part in an overload of a stream.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Feeding {
+    /// It fetches the whole stream.
+    #[default]
+    Fed,
+    /// It was shed, and fetches only a few pieces to pass them on.
+    Assisting,
+    /// It tries whether the upload that nobody else needs can feed it again.
+    Returning,
 }
 
 /// The news of one flow.
@@ -111,7 +120,7 @@ impl Message {
             serves: false,
             is_alone: false,
             is_stalled: false,
-            yields: false,
+            feeding: Feeding::Fed,
         },
         notes: Vec::new(),
     };
@@ -129,7 +138,8 @@ impl Message {
                 | flag(self.standing.serves, SERVES)
                 | flag(self.standing.is_alone, ALONE)
                 | flag(self.standing.is_stalled, STALLED)
-                | flag(self.standing.yields, YIELDS),
+                | flag(self.standing.feeding == Feeding::Returning, RETURNING)
+                | flag(self.standing.feeding == Feeding::Assisting, ASSISTING),
         );
         put_number(out, self.serial);
         if let PartnerStep::Greeting { age, .. } = self.step {
@@ -141,7 +151,7 @@ impl Message {
         }
     }
 
-    /// Decodes a message. Unknown flags of the message are ignored, for the sake of later releases.
+    /// Decodes a message.
     ///
     /// Errors: the bytes are cut short, or exceed a limit.
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
@@ -218,7 +228,11 @@ impl MessageReader<'_> {
                 serves: flags & SERVES != 0,
                 is_alone: flags & ALONE != 0,
                 is_stalled: flags & STALLED != 0,
-                yields: flags & YIELDS != 0,
+                feeding: match flags & (RETURNING | ASSISTING) {
+                    0 => Feeding::Fed,
+                    RETURNING => Feeding::Returning,
+                    _ => Feeding::Assisting,
+                },
             },
             notes,
         })

@@ -31,7 +31,7 @@ impl Crowd {
         flow.store(self.bulk, piece);
         flow.news.push(piece.id.number);
         if let Bulk::Stream { deadline } = self.bulk {
-            let is_late = now.since(piece.published) > deadline / 2;
+            let is_late = now.since(piece.published) > deadline * 3 / 5;
             self.shedding.on_piece(is_late);
         }
 
@@ -257,7 +257,7 @@ impl Crowd {
         let state = &self.flows[&flow];
         let offers = partner.announcement(flow).map(|latest| &latest.offers);
 
-        !self.shedding.is_resting()
+        self.shedding.may_request()
             && offers.is_some_and(|offers| state.lacks_any(self.bulk, offers))
             && partner.supply.is_open(now, state.usual_bytes())
     }
@@ -272,7 +272,7 @@ impl Crowd {
     /// Requests one piece from `peer`. Returns its new cost, or `None` if it gets no request.
     fn request_from(&mut self, now: Time, peer: NodeId, tag: u64) -> Option<Duration> {
         let (flow, partner) = (self.flows.get_mut(&tag)?, self.partners.get(&peer)?);
-        if !partner.supply.is_open(now, flow.usual_bytes()) {
+        if !self.shedding.may_request() || !partner.supply.is_open(now, flow.usual_bytes()) {
             return None;
         }
 
@@ -287,6 +287,7 @@ impl Crowd {
             flow,
             range: flow.searched(self.bulk, offers),
             offers,
+            only_rare: self.shedding.is_assisting(),
             others: &others.collect::<Vec<&PieceSet>>(),
             spared: &spared_offers(&self.partners, tag, flow, peer),
             overdue: &overdue
@@ -301,6 +302,7 @@ impl Crowd {
             .request(now, PieceId { flow: tag, number }, flow.bytes_of(number));
         push_number(&mut partner.outbox.note(tag).requests, number);
         flow.requested.insert(number);
+        self.shedding.on_request();
 
         let cost = partner.supply.cost();
         self.wake(peer);

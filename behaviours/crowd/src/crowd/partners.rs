@@ -19,6 +19,8 @@ const SOUGHT: usize = 12;
 const GREETING_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time that a node has to find partners, before it counts as alone.
 const SETTLING_TIME: Duration = Duration::from_secs(1);
+/// The time that a new partner has to deliver, before it may have to make way.
+const PROBATION: Duration = Duration::from_secs(5);
 /// A file is stalled if its next piece has been missing for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
 /// From this time on, the next piece of a file goes before rare ones.
@@ -69,7 +71,7 @@ impl Crowd {
         let mut chosen = self.search.choose(now, sources, 1, 0, &mut self.rng);
 
         // Other members dial this one too, so it makes up only half of the difference.
-        let serving = self.serving_partners();
+        let serving = self.suppliers_count();
         let missing = self.sought().saturating_sub(serving + self.search.dials());
         let free = self
             .accepted()
@@ -243,7 +245,7 @@ impl Crowd {
     /// Tells the partners whether this node is alone, and whether it serves them.
     pub(super) fn review_company(&mut self) {
         self.set_standing(Standing {
-            is_alone: self.timers.settles_at.is_none() && self.serving_partners() <= 1,
+            is_alone: self.timers.settles_at.is_none() && self.serving_partners().count() <= 1,
             serves: self.lends && !self.is_spared_sender(),
             ..self.standing
         });
@@ -279,7 +281,7 @@ impl Crowd {
     }
 
     fn sample(&mut self, now: Time) {
-        let is_short = self.serving_partners() + self.search.dials() < self.sought();
+        let is_short = self.suppliers_count() + self.search.dials() < self.sought();
         if self.search.is_seeking && (is_short || self.standing.is_stalled) {
             self.search.on_sampled(now);
             self.outputs.push_back(Output::Sample);
@@ -331,14 +333,14 @@ impl Crowd {
 
         // A partner that takes pieces but has none to give may depend on this node.
         let is_dispensable = |(peer, partner): &(&NodeId, &Partner)| {
-            let has_had_time = partner.since + self.bulk.rotation() / 2 <= now;
+            let has_had_time = partner.since + PROBATION <= now;
             partner.serves() && has_had_time && !partner.is_needy() && !self.is_kept(**peer)
         };
         let worst = self.partners.iter().filter(is_dispensable);
         let worst = worst
             .min_by_key(|(_, partner)| partner.gave)
             .map(|(&peer, _)| peer);
-        let has_choice = self.search.is_seeking && self.serving_partners() >= self.sought();
+        let has_choice = self.search.is_seeking && self.suppliers_count() >= self.sought();
         if let Some(worst) = worst.filter(|_| has_choice && !self.is_source(self.me)) {
             self.part(now, worst, Avoidance::Parted);
         }
@@ -348,11 +350,18 @@ impl Crowd {
         }
     }
 
-    fn serving_partners(&self) -> usize {
-        let is_useful = |&(&peer, partner): &(&NodeId, &Partner)| {
-            partner.serves() || (partner.standing.is_some() && self.is_source(peer))
-        };
-        self.partners.iter().filter(is_useful).count()
+    fn serving_partners(&self) -> impl Iterator<Item = &Partner> {
+        self.partners.iter().filter_map(|(&peer, partner)| {
+            let is_source = partner.standing.is_some() && self.is_source(peer);
+            (partner.serves() || is_source).then_some(partner)
+        })
+    }
+
+    /// The serving partners that can be expected to have all pieces.
+    fn suppliers_count(&self) -> usize {
+        self.serving_partners()
+            .filter(|partner| !partner.assists())
+            .count()
     }
 
     fn sought(&self) -> usize {

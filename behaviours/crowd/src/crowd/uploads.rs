@@ -12,8 +12,9 @@ use crate::{
     kind::Bulk,
     partner::{Upload, push_number},
     set::PieceSet,
-    uplink::{Demand, Rank},
-    wire::NUMBERS_MAX,
+    shedding::PARTNERS_MIN,
+    uplink::{Demand, Place, Rank},
+    wire::{Feeding, NUMBERS_MAX},
 };
 
 /// Interval at which a source looks for echoes and for room on its line.
@@ -334,18 +335,21 @@ impl Crowd {
         }
     }
 
-    /// A partner counts as a feeder if it has given twice the mean.
+    /// In a large crowd, members make way by themselves. Ranks would only leave lines idle there.
     fn rank(&self, peer: NodeId) -> Rank {
-        let total: u64 = self.partners.values().map(|partner| partner.gave).sum();
-        let tier = match self.partners.get(&peer) {
-            Some(partner) if partner.standing.is_some_and(|is| is.yields) => Rank::YIELDING,
-            Some(partner) if partner.gave * self.partners.len() as u64 > 2 * total => 0,
-            Some(partner) if partner.serves() => 1,
-            Some(_) | None => 2,
-        };
-        Rank {
-            tier,
-            lot: peer.folded(),
+        let standing = self
+            .partners
+            .get(&peer)
+            .and_then(|partner| partner.standing);
+        let serving = self.partners.values().filter(|partner| partner.serves());
+
+        match standing.unwrap_or_default() {
+            standing if standing.feeding == Feeding::Returning => Rank::Last,
+            standing if !standing.is_alone && serving.count() >= PARTNERS_MIN => Rank::Equal,
+            standing => Rank::Ordered(Place {
+                is_idle: !standing.serves,
+                lot: peer.folded(),
+            }),
         }
     }
 }

@@ -3,7 +3,10 @@
 //! Pieces queue for the sender's uplink and for the receiver's downlink. Messages only take the
 //! delay of their link. The members also form a tree, whose edges are their neighbours.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
 
 use opus_core::{Contact, NodeId, Rng, Seed, Time, testing::test_seed};
 use rand::{RngExt, seq::IteratorRandom};
@@ -31,7 +34,7 @@ pub(super) struct Member {
     pub(super) crowd: Crowd,
     pub(super) conduct: Conduct,
     /// Pieces per second that its uplink carries.
-    pub(super) up: u32,
+    pub(super) up: f64,
     /// The same for its downlink.
     pub(super) down: u32,
     /// When each piece arrived.
@@ -44,7 +47,8 @@ pub(super) struct Member {
     /// Delay to the core of the network.
     delay: Duration,
     is_uploading: bool,
-    last_served: usize,
+    /// Partners for which pieces may wait, in the order of their turns.
+    waiting: VecDeque<NodeId>,
     down_free_at: Time,
     timer: Option<Time>,
     /// All earlier pieces have arrived or expired.
@@ -90,7 +94,7 @@ impl Net {
                 seed.derive("crowd", index as u64).rng(),
             ),
             conduct: Conduct::Honest,
-            up,
+            up: up.into(),
             down: 1_000,
             received: BTreeMap::new(),
             uploads: Vec::new(),
@@ -98,7 +102,7 @@ impl Net {
             partners_max: 0,
             delay: Duration::from_millis(rng.random_range(5..25)),
             is_uploading: false,
-            last_served: 0,
+            waiting: VecDeque::new(),
             down_free_at: now,
             timer: None,
             next: 0,
@@ -120,7 +124,7 @@ impl Net {
         for index in 0..self.members.len() {
             let neighbours: Vec<_> = self.neighbours(index).map(id).collect();
             let member = &mut self.members[index];
-            let rate = u64::from(member.up) * PIECE_BYTES as u64;
+            let rate = (member.up * PIECE_BYTES as f64) as u64;
             member.crowd.set_rate(rate);
             member.crowd.open_flow(self.now, FLOW, id(SOURCE));
             member.crowd.set_neighbours(self.now, neighbours);
@@ -187,6 +191,9 @@ impl Net {
             }
             Event::Timer => {}
             Event::Tick => {
+                let partners = member.crowd.status().partners.len();
+                member.partners_max = member.partners_max.max(partners);
+
                 self.advance(at);
                 self.schedule(now + TICK, at, Event::Tick);
             }
@@ -242,9 +249,6 @@ impl Net {
         }
 
         let member = &mut self.members[at];
-        let partners = member.crowd.status().partners.len();
-        member.partners_max = member.partners_max.max(partners);
-
         let due = member.crowd.poll_timeout().map(|due| due.max(self.now));
         if let Some(due) = due.filter(|&due| member.timer.is_none_or(|set| due < set)) {
             member.timer = Some(due);
@@ -275,6 +279,9 @@ impl Net {
             }
             Output::Farewell(peer) => self.send(at, peer, Message::FAREWELL),
             Output::Shed(is_shed) => self.members[at].verdicts.push(is_shed),
+            Output::Upload(peer) if !self.members[at].waiting.contains(&peer) => {
+                self.members[at].waiting.push_back(peer);
+            }
             Output::Release(_) | Output::Upload(_) => {}
         }
     }
@@ -296,25 +303,25 @@ impl Net {
 
     /// Gives a free uplink the piece of the next partner in turn.
     fn upload(&mut self, from: usize) {
-        let (now, count) = (self.now, self.members.len());
-        let member = &mut self.members[from];
+        let (now, member) = (self.now, &mut self.members[from]);
         if member.is_uploading {
             return;
         }
 
-        let mut turns = (1..=count).map(|step| (member.last_served + step) % count);
-        let next = turns.find_map(|to| Some((to, member.crowd.uploads(id(to)).next()?)));
-        let Some((to, piece)) = next else {
+        let mut turns = std::iter::from_fn(|| member.waiting.pop_front());
+        let next = turns.find_map(|peer| Some((peer, member.crowd.uploads(peer).next()?)));
+        let Some((peer, piece)) = next else {
             return;
         };
 
-        member.crowd.on_uploaded(id(to), piece, Some(PIECE_BYTES));
+        member.crowd.on_uploaded(peer, piece, Some(PIECE_BYTES));
         member.uploads.push(now);
-        member.last_served = to;
+        member.waiting.push_back(peer);
         member.is_uploading = true;
 
-        let sent = now + Duration::from_secs(1) / member.up;
+        let sent = now + Duration::from_secs(1).div_f64(member.up);
         if member.conduct == Conduct::Honest {
+            let to = peer.index() as usize;
             let (arrival, number) = (sent + self.delay(from, to), piece.number);
             self.schedule(arrival, to, Event::PieceAtDownlink { from, number });
         }
@@ -342,8 +349,8 @@ impl Net {
         self.is_past(self.stored(number).published)
     }
 
-    /// Whether the deadline of a piece from this time has passed.
+    /// Whether a member gives up on a piece from this time, as the relay does.
     fn is_past(&self, published: Time) -> bool {
-        matches!(self.bulk, Bulk::Stream { deadline } if published + deadline <= self.now)
+        matches!(self.bulk, Bulk::Stream { deadline } if published + deadline * 3 / 4 <= self.now)
     }
 }

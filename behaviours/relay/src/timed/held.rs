@@ -1,6 +1,6 @@
 //! The pieces that this node holds of one stream, and which of them is unpacked next.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use bytes::Bytes;
 use opus_core::Time;
@@ -30,6 +30,16 @@ pub(super) struct HeldPiece {
     pub(super) frame: Bytes,
     pub(super) expires: Time,
     pub(super) is_parity: bool,
+}
+
+impl HeldPiece {
+    /// The pieces that this one protects, if it is parity and has this `number`.
+    pub(super) fn group(&self, number: u64) -> Option<Range<u64>> {
+        let count = piece::content(&self.frame)
+            .first()
+            .filter(|_| self.is_parity)?;
+        Some(number.checked_sub((*count).into())?..number)
+    }
 }
 
 impl StreamPieces {

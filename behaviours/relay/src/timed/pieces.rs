@@ -282,6 +282,9 @@ impl Timed {
     fn accept(&mut self, ctx: &mut Ctx<'_>, from: Option<NodeId>, number: u64, piece: HeldPiece) {
         let (now, stored) = (ctx.now, self.stored(number, &piece));
         if let Some(crowd) = ctx.crowd() {
+            if let Some(group) = piece.group(number) {
+                crowd.on_parity(self.name.tag, group);
+            }
             crowd.on_piece(now, from, stored);
         }
         self.hold(ctx, number, piece);
@@ -341,8 +344,7 @@ impl Timed {
         let pieces = self.pieces.as_ref()?;
         let mut later = pieces.held.range(number..=number + GROUP_MAX as u64);
         let (&end, parity) = later.find(|(_, piece)| piece.is_parity)?;
-        let content = piece::content(&parity.frame);
-        let group = end.checked_sub((*content.first()?).into())?..end;
+        let (content, group) = (piece::content(&parity.frame), parity.group(end)?);
 
         let mut missing = group
             .clone()

@@ -8,8 +8,8 @@ use std::{
 
 use opus_core::{NodeId, Seed, Time, testing::Draw};
 use opus_crowd::{
-    Announcement, Bulk, Crowd, FlowNote, Message, Output, PartnerCandidate, PartnerStep, PieceId,
-    PieceSet, Standing, StoredPiece,
+    Announcement, Bulk, Crowd, Feeding, FlowNote, Message, Output, PartnerCandidate, PartnerStep,
+    PieceId, PieceSet, Standing, StoredPiece,
 };
 
 use crate::drive;
@@ -207,7 +207,11 @@ pub(crate) fn message(draw: &mut Draw<'_>, flows: &[u64], first: u64) -> Vec<u8>
         serves: draw.share(14),
         is_alone: draw.share(2),
         is_stalled: draw.share(2),
-        yields: draw.share(2),
+        feeding: match draw.below(16) {
+            0 => Feeding::Assisting,
+            1 => Feeding::Returning,
+            _ => Feeding::Fed,
+        },
     };
     let noted = flows.iter().filter_map(|&flow| {
         let is_noted = draw.share(10);
