@@ -20,11 +20,15 @@ use crate::{
     window::Target,
 };
 
+mod feeding;
 mod schedule;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::schedule::{FetchAction, FetchOutcome, Request, Schedule, Servers};
+pub(crate) use self::{
+    feeding::Feeding,
+    schedule::{FetchAction, FetchOutcome, Request, Schedule, Servers},
+};
 
 /// Header with a relay's base URL. In a request, it names the sender. In the source's reply with
 /// status 503, it names a relay that has the segment.
@@ -33,26 +37,19 @@ pub(crate) const RELAY_HEADER: &str = "opus-relay";
 /// Header of a request with the sender's route, for referrals to a relay behind a router.
 pub(crate) const ROUTE_HEADER: &str = "opus-route";
 
-/// Header of a request with [`Request::can_wait`], as 0 or 1.
-pub(crate) const WAIT_HEADER: &str = "opus-wait";
-
-/// Descriptions per track in the list for an overdue segment. Any older ones take a second request.
+/// Descriptions per track in the list of the newest ones. Any older ones take a second request.
 const NEWEST_LENGTH: u64 = 2;
 
 /// Maximum size of a description in a list, or of a track in its announcement.
 const DESCRIPTION_BYTES_MAX: usize = 2_048 + TAGS_BYTES_MAX;
 
-/// Time for the headers of a reply at the live edge. Three hung relays and the source fit into the
-/// 6 s before a gap.
-const HEADERS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Initial time for the headers of a reply. A body may pause for twice as long.
+const HEADERS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Initial time for a body at the live edge, unless the segment lasts longer.
-const LIVE_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// Initial time for a body, unless it is a segment that lasts longer.
+const BODY_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The same for an old segment or a whole list, which share the line with several others.
-const BACKFILL_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Time that each byte adds to a download without an alternative: 32 kbit/s keep it going.
+/// Time that each byte adds to a download from the source: 32 kbit/s keep it going.
 const TIME_PER_BYTE: Duration = Duration::from_micros(250);
 
 /// A verified body.
@@ -109,7 +106,6 @@ impl Fetcher {
         let server = &request.server;
         let route = self.tunnels.as_ref().map(Tunnels::own_route);
         let mut headers = HeaderMap::new();
-        headers.insert(WAIT_HEADER, u16::from(request.can_wait).into());
         for (name, value) in [(RELAY_HEADER, &self.own_url), (ROUTE_HEADER, &route)] {
             if let Some(Ok(value)) = value.as_deref().map(str::parse) {
                 headers.insert(name, value);
@@ -154,7 +150,7 @@ fn resource(target: &Target) -> (String, Option<Digest>) {
 }
 
 /// Returns the maximum size of the body. A short list must stay short: while a relay verifies
-/// thousands of repeated signatures, it asks nobody else for an overdue segment.
+/// thousands of repeated signatures, it asks no other server for new segments.
 pub(crate) fn bytes_max(target: &Target) -> usize {
     let list = |per_track: u64| {
         let rows = usize::try_from(per_track.saturating_add(1)).unwrap_or(usize::MAX);
@@ -168,37 +164,25 @@ pub(crate) fn bytes_max(target: &Target) -> usize {
     }
 }
 
-/// Grows after rounds with timeouts, so that a distant relay still gets its segments. A body may
-/// pause for twice this time.
+/// Grows after rounds with timeouts, so that a distant relay still gets its segments.
 fn headers_timeout(request: &Request) -> Duration {
     let is_tunnel = tunnel::is_route(&request.server);
-    let is_patient = matches!(request.target, Target::Segment(_))
-        && (request.is_source && is_tunnel || !request.is_live);
-    let reply = HEADERS_TIMEOUT * (1 + u32::from(is_patient)) * (1 + request.timeouts.min(3));
-    reply + tunnel::OPEN_WAIT * u32::from(is_tunnel)
+    HEADERS_TIMEOUT * (1 + request.timeouts.min(3)) + tunnel::OPEN_WAIT * u32::from(is_tunnel)
 }
 
-/// Returns the time for a body of which `received` bytes have arrived. While another server may be
-/// faster, a slow download ends early. Otherwise it continues as long as it makes progress.
+/// Returns the time for a body of which `received` bytes have arrived. A download from the source
+/// continues while it makes progress, because a second attempt would cost its line another copy.
 fn body_timeout(request: &Request, received: usize) -> Duration {
-    let initial = match &request.target {
-        Target::Segment(info) if request.is_live => {
-            Duration::from_millis(info.duration_ms.into()).clamp(LIVE_TIMEOUT, BACKFILL_TIMEOUT)
-        }
-        Target::Segment(_) => BACKFILL_TIMEOUT,
-        Target::Older(None) => BACKFILL_TIMEOUT / 2,
-        Target::Init(..) | Target::Newest | Target::Older(Some(_)) => LIVE_TIMEOUT,
+    let duration = match &request.target {
+        Target::Segment(info) => Duration::from_millis(info.duration_ms.into()),
+        Target::Init(..) | Target::Newest | Target::Older(_) => Duration::ZERO,
     };
-    let part = received as f64 / bytes_max(&request.target).max(1) as f64;
-    let earned = TIME_PER_BYTE.mul_f64(received as f64);
-    match request.target {
-        _ if request.is_source => 2 * initial + earned,
-        Target::Segment(_) if request.timeouts > 0 => initial + earned,
-        Target::Segment(_) => initial.mul_f64(0.4 + 1.6 * part),
-        // Only one list is requested at a time, so a relay must not be able to draw it out.
-        Target::Init(..) | Target::Newest | Target::Older(_) => {
-            initial * (1 + request.timeouts.min(3))
-        }
+    let initial = BODY_TIMEOUT.max(duration);
+
+    if request.is_source {
+        2 * initial + TIME_PER_BYTE.mul_f64(received as f64)
+    } else {
+        initial * (1 << request.timeouts.min(3))
     }
 }
 

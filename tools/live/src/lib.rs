@@ -1,9 +1,9 @@
 //! A live event through volunteers' relays.
 //!
 //! `start` reads HLS from an encoder, signs each segment with the owner's key, and sends it into
-//! the tree of an Opus application. `relay` collects the segments in a window, fetches lost ones
-//! from other relays, and serves them to viewers over HTTP. A second `start` receives the stream as
-//! a relay does, and takes over when the source fails.
+//! an Opus application. `relay` collects the segments in a window, fetches those that its node will
+//! not deliver, and serves them to viewers over HTTP. A second `start` receives the stream as a
+//! relay does, and takes over when the source fails.
 //!
 //! The program talks to its node through opus-ipc. It neither decodes nor converts video.
 //!

@@ -1,4 +1,4 @@
-//! The source's HTTP server, where relays fetch what neither the tree nor another relay delivered.
+//! The source's HTTP server, where relays fetch what neither nodes nor other relays deliver.
 //!
 //! It has no playlists, so it never serves viewers. Relays reach it directly or through a tunnel.
 
@@ -25,7 +25,7 @@ use tokio::{net::TcpListener, sync::watch, time::Instant};
 use self::ration::{Demand, Ration, RationCause, Referral};
 use crate::{
     failure::Failure,
-    fetch::{RELAY_HEADER, ROUTE_HEADER, WAIT_HEADER},
+    fetch::{RELAY_HEADER, ROUTE_HEADER},
     peers::{AGENT, Peers, Reach, base_of, ip_of},
     segment::Digest,
     serve::{
@@ -36,13 +36,15 @@ use crate::{
     window::Snapshot,
 };
 
-mod brake;
 mod ration;
 #[cfg(test)]
 mod tests;
 
-/// The newest segments of a track, for which viewers may be waiting.
+/// The newest segments of a track, which the nodes still carry.
 const LIVE_SEGMENTS: usize = 4;
+
+/// Age up to which playlists wait for a segment: 8 s for the node, and then 8 s for requests.
+const AWAITED_AGE_MAX: Duration = Duration::from_secs(16);
 
 /// Header with a command of the team: a list in Base64, whose announcement has the new programme.
 pub(crate) const CUE_HEADER: &str = "opus-cue";
@@ -136,10 +138,10 @@ impl OriginServer {
         listener::serve(listener, self, listener::Options::default()).await
     }
 
-    /// Accounts for new bytes of the stream, and for bytes that went into the tree.
-    pub(crate) fn record(&self, stream_bytes: usize, tree_bytes: usize) {
+    /// Accounts for new bytes of the stream, and for bytes that the node distributes.
+    pub(crate) fn record(&self, stream_bytes: usize, frame_bytes: usize) {
         self.ration()
-            .record(Instant::now(), stream_bytes, tree_bytes);
+            .record(Instant::now(), stream_bytes, frame_bytes);
     }
 
     fn answer(&self, request: &Request, ip: IpAddr) -> Response {
@@ -182,7 +184,7 @@ impl OriginServer {
                 }
                 let relay = self.relay_of(request, ip);
                 let relay = relay.or_else(|| route_of(request).map(|it| self.best_way(it)));
-                let demand = self.demand(&snapshot, track, file, relay, request);
+                let demand = self.demand(&snapshot, track, file, relay, now);
                 let granted = match demand.clone() {
                     Some(demand) => self.ration().segment(now, demand),
                     None => self
@@ -245,7 +247,7 @@ impl OriginServer {
         track: &str,
         file: &str,
         relay: Option<String>,
-        request: &Request,
+        now: Instant,
     ) -> Option<Demand> {
         let number: u64 = file.split_once('-')?.0.parse().ok()?;
         let mut newest_first = snapshot.track(track)?.segments.iter().rev().enumerate();
@@ -256,20 +258,13 @@ impl OriginServer {
             .iter()
             .filter(|it| Some(&it.url) != relay.as_ref());
         let is_only_copy = !others.any(|it| it.is_up && it.status.has_listed(number));
-        let duration = Duration::from_millis(held.info.duration_ms.into());
         Some(Demand {
             // Segments with the same content, such as silence, are still fetched one by one.
             digest: Digest::of(format!("{track}/{file}").as_bytes()),
             bytes: held.data.len(),
             is_live: age < LIVE_SEGMENTS,
+            is_awaited: age < LIVE_SEGMENTS || now < held.arrived + AWAITED_AGE_MAX,
             is_only_copy,
-            sent: held.arrived,
-            stream_time: Duration::from_millis(
-                u64::from(held.info.length) * 8_000 / snapshot.bits_per_s().max(1),
-            )
-            .min(duration),
-            duration,
-            can_wait: request.headers().get(WAIT_HEADER).map(|it| it == "1"),
             relay,
         })
     }

@@ -7,17 +7,19 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::future::join_all;
 use opus_core::Seed;
-use opus_ipc::client::Attachment;
+use opus_ipc::client::{Attachment, Client};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task::JoinSet,
-    time::{Instant, sleep, sleep_until, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tracing::Instrument;
 
 use crate::{
     failure::Failure,
-    fetch::{Body, FetchAction, FetchError, FetchOutcome, Fetcher, Request, Schedule, Servers},
+    fetch::{
+        Body, Feeding, FetchAction, FetchError, FetchOutcome, Fetcher, Request, Schedule, Servers,
+    },
     frame::{Decoder, Frame, Listing},
     node,
     peers::{Peers, Reach, base_of},
@@ -29,7 +31,7 @@ use crate::{
 /// Frames that may wait in the node, and again in the task's queue: 15 MB each.
 const QUEUE_MAX: u32 = 256;
 
-/// Maximum time between two calls of [`Window::advance`].
+/// Maximum time between two calls of [`Window::advance`] and [`Schedule::poll`].
 const TICK: Duration = Duration::from_millis(200);
 
 /// [`Receiver::refresh`]: relays to ask, descriptions per track, and time to wait.
@@ -96,6 +98,15 @@ impl Receiver {
         }
     }
 
+    /// Reports each outage of the node, so that requests need not wait for a long silence.
+    pub(crate) async fn watch_node(&self, client: &Client) -> ! {
+        loop {
+            client.lost().await;
+            drop(self.inputs.send(Queued::NodeDown).await);
+            sleep(node::RETRY_DELAY).await;
+        }
+    }
+
     /// Adds a frame from the node.
     pub(crate) async fn frame(&self, frame: Bytes) {
         drop(self.inputs.send(Queued::Frame(frame)).await);
@@ -111,8 +122,8 @@ impl Receiver {
         self.command(Command::Announce(announcement)).await;
     }
 
-    /// Retries all missing segments, and requests the lists of up to three relays. Returns the
-    /// number of replies within a second. The snapshot has their contents on return.
+    /// Requests the lists of up to three relays, and all missing segments without waiting for the
+    /// node. Returns the number of replies within a second. The snapshot has the lists on return.
     pub(crate) async fn refresh(&self) -> usize {
         self.command(Command::Refresh).await
     }
@@ -129,6 +140,7 @@ type Done = oneshot::Sender<usize>;
 #[derive(Debug)]
 enum Queued {
     Frame(Bytes),
+    NodeDown,
     Command(Command, Done),
 }
 
@@ -148,6 +160,7 @@ struct ReceiveTask {
     window: Window,
     decoder: Decoder,
     schedule: Schedule,
+    feeding: Feeding,
     fetcher: Fetcher,
     peers: watch::Receiver<Arc<Peers>>,
     snapshots: watch::Sender<Arc<Snapshot>>,
@@ -174,6 +187,7 @@ impl ReceiveTask {
             window: Window::new(size, started),
             decoder: Decoder::new(config.verifier.clone()),
             schedule: Schedule::new(Seed::new(0).derive(&identity, 0).rng()),
+            feeding: Feeding::default(),
             fetcher: Fetcher {
                 http: config.http,
                 tunnels: Some(config.tunnels),
@@ -196,10 +210,6 @@ impl ReceiveTask {
             let now = Instant::now();
             self.publish(now);
             self.request(now);
-            let deadline = self
-                .schedule
-                .deadline()
-                .map_or(now + TICK, |it| it.min(now + TICK));
             tokio::select! {
                 // Queued frames may make a request unnecessary.
                 biased;
@@ -210,7 +220,7 @@ impl ReceiveTask {
                     inputs.drain(..).for_each(|input| self.on_input(input));
                 }
                 Some(Ok(finished)) = self.requests.join_next() => self.on_finished(finished),
-                () = sleep_until(deadline) => {}
+                () = sleep(TICK) => {}
             }
             // A flood of frames must not starve the requests.
             while let Some(Ok(finished)) = self.requests.try_join_next() {
@@ -232,6 +242,7 @@ impl ReceiveTask {
                     self.window.handle_rejected();
                 }
             },
+            Queued::NodeDown => self.window.handle_node_down(now),
             Queued::Command(Command::Publish(segment, data, init), done) => {
                 self.window.handle_segment(&segment, data, Via::Own, now);
                 if let Some(init) = init {
@@ -259,9 +270,7 @@ impl ReceiveTask {
                     target: Target::Older(Some(REFRESH_LENGTH)),
                     server,
                     is_source: false,
-                    is_live: true,
                     timeouts: 0,
-                    can_wait: false,
                 };
                 match timeout(REFRESH_TIMEOUT, fetcher.fetch(&request)).await {
                     Ok(Ok(Body::List(listing))) => Some(listing),
@@ -280,6 +289,7 @@ impl ReceiveTask {
                 for listing in &listings {
                     self.window.handle_listing(listing, Via::Relay, now);
                 }
+                self.window.pass_all(now);
                 self.replies.push((done, listings.len()));
             }
             Finished::Fetch(request, result) => {
@@ -353,6 +363,8 @@ impl ReceiveTask {
     }
 
     fn request(&mut self, now: Instant) {
+        self.feeding.observe(&self.peers.borrow().relays, now);
+
         let (wants, servers) = (self.window.wants(now), self.servers(now));
         for action in self.schedule.poll(&wants, &servers, now) {
             match action {
@@ -392,6 +404,7 @@ impl ReceiveTask {
             relays: relays.map(|peer| peer.base.clone()).chain(routes).collect(),
             is_resolved: peers.is_resolved || now >= self.started + RESOLVE_TIMEOUT,
             source: ways.into_iter().flatten().flatten().collect(),
+            are_relays_fed: self.feeding.are_relays_fed(now),
         }
     }
 

@@ -134,6 +134,7 @@ async fn room(
         () = &mut record => return recording.borrow().outcome(),
         failure = serve => failure,
         failure = listen(&client, &event, &receiver, &attached) => failure,
+        never = receiver.watch_node(&client) => never,
     };
     stop.cancel();
     record.await;

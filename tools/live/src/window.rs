@@ -3,10 +3,11 @@
 //! [`Window`] does no I/O, and its only time is the monotonic input `now`. The caller passes in
 //! verified frames and fetched data, calls [`Window::advance`], and requests [`Window::wants`].
 //!
-//! - A segment is fetched if its frames stop for 0.7 s before it is complete.
-//! - The list of segments is requested if a segment is late by a quarter of its duration and 0.2 s.
+//! - The node delivers frames in order. A segment is fetched only if the stream has *passed* it: a
+//!   later frame has arrived, or the segment is from before the relay joined.
+//! - While the node is down or has been *silent* for 8 s, lists and all segments are fetched.
 //! - A joining relay offers a playlist when it has the whole window, or after 8 s.
-//! - A playlist ends before a missing segment, and marks it as a gap after 6 to 8 s.
+//! - A playlist ends before a missing segment, and marks it as a gap after 8 s of requests.
 //! - If two complete segments have the same number, the source with the lower node ID wins. A
 //!   listed segment is never replaced.
 
@@ -22,18 +23,16 @@ use tokio::time::Instant;
 
 use self::{
     assembly::Progress,
-    pace::Pace,
-    slot::{Inits, PATIENCE, Slot},
+    slot::{Inits, Slot},
     sources::Sources,
     track::TrackWindow,
 };
 use crate::{
-    frame::{Chunk, Listing},
+    frame::{self, Chunk, Listing},
     segment::{Announcement, Init, Segment, Signed, SourceInfo, TRACKS_MAX, Track},
 };
 
 mod assembly;
-mod pace;
 mod published;
 mod slot;
 mod snapshot;
@@ -47,6 +46,10 @@ pub(crate) use self::{
     snapshot::{Counts, Held, Snapshot, TrackView},
     want::{Target, Want},
 };
+
+/// Time without frames after which the relay stops relying on its node. A node waits for a missing
+/// piece until the next one is 6 s old, and that one usually follows within 2 s.
+const SILENCE: Duration = Duration::from_secs(8);
 
 /// The size of a window.
 #[derive(Clone, Copy, Debug)]
@@ -79,7 +82,8 @@ pub(crate) struct Window {
     sources: Sources,
     tracks: Vec<TrackWindow>,
     inits: Inits,
-    pace: Pace,
+    /// From when the node counts as silent. It does so until its first frame.
+    silent_from: Instant,
     /// Whether this program has been the source.
     has_sent: bool,
     counts: Counts,
@@ -97,7 +101,7 @@ impl Window {
             sources: Sources::default(),
             tracks: Vec::new(),
             inits: Inits::new(),
-            pace: Pace::default(),
+            silent_from: now,
             has_sent: false,
             counts: Counts::default(),
             is_cramped: false,
@@ -106,23 +110,43 @@ impl Window {
     }
 
     pub(crate) fn handle_chunk(&mut self, chunk: &Chunk, now: Instant) {
-        let due = now + self.pace.on_frame(chunk, now);
-        self.describe(&chunk.segment, Via::Frames, now);
+        self.silent_from = now + SILENCE;
+        self.describe(&chunk.segment, now);
         if let Some(data) = &chunk.init {
             self.handle_init(data.clone());
         }
-        match self
-            .slot(&chunk.segment)
-            .map(|slot| slot.add(chunk, due, now))
-        {
+        match self.slot(&chunk.segment).map(|slot| slot.add(chunk)) {
             Some(Progress::Complete(_)) => self.counts.segments.received += 1,
             Some(Progress::Damaged) => self.handle_rejected(),
             Some(Progress::Added | Progress::Repeated) | None => {}
+        }
+
+        let is_last = chunk.index + 1 >= frame::count(chunk.segment.length);
+        self.pass(
+            &chunk.segment,
+            chunk.segment.number + u64::from(is_last),
+            now,
+        );
+    }
+
+    /// Notes that the connection to the node has failed.
+    pub(crate) fn handle_node_down(&mut self, now: Instant) {
+        self.silent_from = self.silent_from.min(now);
+    }
+
+    /// Stops waiting for the frames of all known segments.
+    pub(crate) fn pass_all(&mut self, now: Instant) {
+        for track in &mut self.tracks {
+            track.pass(track.next(), now);
         }
     }
 
     /// Returns whether the list described a new segment.
     pub(crate) fn handle_listing(&mut self, listing: &Listing, via: Via, now: Instant) -> bool {
+        if via == Via::Frames {
+            self.silent_from = now + SILENCE;
+        }
+
         let nexts = |window: &Self| window.tracks.iter().map(TrackWindow::next).collect();
         let before: Vec<u64> = nexts(self);
         if let Some(announcement) = &listing.announcement {
@@ -132,7 +156,7 @@ impl Window {
         for info in &listing.segments {
             // An old list must not bring back a track that the source has removed.
             if self.sources.in_force().is_none() || self.track(&info.track.name).is_some() {
-                is_news |= self.describe(info, via, now);
+                is_news |= self.describe(info, now);
             }
         }
         is_news
@@ -141,8 +165,9 @@ impl Window {
     /// Stores a whole segment. The caller has verified that `data` has its digest.
     pub(crate) fn handle_segment(&mut self, info: &Segment, data: Bytes, via: Via, now: Instant) {
         if via == Via::Own {
-            self.describe(info, via, now);
-            self.has_sent = true;
+            self.describe(info, now);
+            self.pass(info, info.number, now);
+            (self.has_sent, self.silent_from) = (true, now + SILENCE);
         }
         if self.slot(info).is_some_and(|slot| slot.fill(info, data)) && via != Via::Own {
             self.counts.segments.fetched += 1;
@@ -160,9 +185,6 @@ impl Window {
 
     /// Notes that neither relays nor the source have delivered `target`.
     pub(crate) fn handle_failure(&mut self, target: &Target, now: Instant) {
-        for track in &mut self.tracks {
-            track.is_on_schedule &= *target != Target::Newest;
-        }
         for slot in self.tracks.iter_mut().flat_map(TrackWindow::slots_mut) {
             slot.has_failed |= match target {
                 Target::Segment(info) => slot.infos().any(|it| Arc::ptr_eq(it, info)),
@@ -184,8 +206,9 @@ impl Window {
     pub(crate) fn advance(&mut self, now: Instant) -> Option<Snapshot> {
         self.trim(now);
         let (ended, mut has_advanced) = (self.has_ended(), false);
+        let is_silent = now >= self.silent_from;
         for track in &mut self.tracks {
-            has_advanced |= track.advance(&self.inits, ended, now);
+            has_advanced |= track.advance(&self.inits, ended, is_silent, now);
         }
         if !std::mem::take(&mut self.has_changed) && !has_advanced {
             return None;
@@ -213,15 +236,19 @@ impl Window {
         })
     }
 
-    /// Returns the missing data, most urgent first: lists, the live edge, then older segments.
+    /// Returns the missing data, most urgent first: lists, then segments from the newest on.
     pub(crate) fn wants(&self, now: Instant) -> Vec<Want> {
         // A command has no window, and must not use up the source's ration for relays.
         let has_room = !self.config.duration.is_zero() || self.config.memory > 0;
         let tracks = self.tracks.iter().filter(|_| has_room);
-        let mut data: Vec<_> = tracks.flat_map(|it| it.wants(&self.inits)).collect();
-        data.sort_by_key(|(rank, it)| (!it.is_live, *rank));
+        let is_silent = now >= self.silent_from;
+        let mut data: Vec<_> = tracks
+            .flat_map(|track| track.wants(&self.inits, is_silent))
+            .collect();
+        data.sort_by_key(|(age, _)| *age);
+
         let data = data.into_iter().map(|(_, want)| want);
-        let lists = [Some(self.want_newest(now)), self.want_older(now)];
+        let lists = [Some(self.want_newest()), self.want_older(is_silent, now)];
         lists.into_iter().flatten().chain(data).collect()
     }
 
@@ -235,27 +262,50 @@ impl Window {
         self.is_cramped
     }
 
-    fn want_newest(&self, now: Instant) -> Want {
-        let times = self.tracks.iter().map(|track| track.overdue_at);
+    fn want_newest(&self) -> Want {
         let is_announced = self.tracks.iter().all(|track| track.announced.is_some());
-        let due = pick_due(times, now).filter(|_| is_announced);
         Want {
             target: Target::Newest,
-            due: due.unwrap_or(self.started),
-            is_live: true,
+            due: if is_announced {
+                self.silent_from
+            } else {
+                self.started
+            },
+            is_passed: false,
         }
     }
 
-    fn want_older(&self, now: Instant) -> Option<Want> {
-        let unknown = || self.tracks.iter().flat_map(TrackWindow::unknown);
-        let due = pick_due(unknown().map(|(due, _)| due), now)?;
-        // The list may have grown by the time that the request arrives.
-        let length = unknown().try_fold(0, |most, (_, length)| Some(most.max(length? + 2)));
-        Some(Want {
-            target: Target::Older(length),
-            due,
-            is_live: true,
-        })
+    /// Merges the lists that are due into the longest one.
+    fn want_older(&self, is_silent: bool, now: Instant) -> Option<Want> {
+        let unknown = self
+            .tracks
+            .iter()
+            .flat_map(|track| track.unknown(is_silent));
+        unknown
+            .filter(|want| want.due <= now)
+            .reduce(|merged, want| {
+                let length = match (merged.target, want.target) {
+                    (Target::Older(Some(most)), Target::Older(Some(length))) => {
+                        Some(most.max(length))
+                    }
+                    _ => None,
+                };
+                Want {
+                    target: Target::Older(length),
+                    // The backoff of an old, failing request must not delay a new one.
+                    due: merged.due.max(want.due),
+                    is_passed: merged.is_passed || want.is_passed,
+                }
+            })
+    }
+
+    /// Notes that the stream has passed the segments before `next` in the track of `info`.
+    fn pass(&mut self, info: &Segment, next: u64, now: Instant) {
+        if self.event == Some(info.source.event)
+            && let Some(track) = self.track(&info.track.name)
+        {
+            track.pass(next, now);
+        }
     }
 
     fn announce(&mut self, announcement: &Arc<Signed<Announcement>>, via: Via, now: Instant) {
@@ -275,21 +325,25 @@ impl Window {
             let index = old.iter().position(|it| it.track.name == range.track.name);
             let new = || TrackWindow::new(Arc::clone(&range.track), now);
             let mut track = index.map_or_else(new, |index| old.swap_remove(index));
-            (track.track, track.announced) = (Arc::clone(&range.track), Some(range.next));
+            track.track = Arc::clone(&range.track);
+            track.announce(range.next);
             if range.first < range.next {
                 let next = track.next();
-                track.open(range.next - 1, now, due(via, now));
-                track.open(range.first, now, now);
+                track.open(range.next - 1, now);
+                track.open(range.first, now);
                 if track.next() > next {
-                    track.expect_next(now, is_request(via));
+                    track.expect_next(now);
                 }
+            }
+            if via == Via::Frames {
+                track.pass(range.next, now);
             }
             self.tracks.push(track);
         }
     }
 
     /// Adds a description. Returns whether it is new.
-    fn describe(&mut self, info: &Segment, via: Via, now: Instant) -> bool {
+    fn describe(&mut self, info: &Segment, now: Instant) -> bool {
         if !self.enter(&info.source, now) {
             return false;
         }
@@ -299,14 +353,14 @@ impl Window {
             return false;
         };
         let is_newest = info.number + 1 >= track.next();
-        let slot = track.open(info.number, now, due(via, now));
-        let is_new = slot.is_some_and(|slot| slot.describe(info, due(via, now)));
+        let slot = track.open(info.number, now);
+        let is_new = slot.is_some_and(|slot| slot.describe(info));
         // A successor may repeat the segment during which its predecessor failed.
         let is_activity = is_newest && self.sources.on_segment(info);
         if let Some(track) = self.track(&info.track.name)
             && (is_activity || (is_new && is_newest))
         {
-            track.expect_next(now, is_request(via));
+            track.expect_next(now);
         }
         self.has_changed |= is_new || is_activity;
         is_new
@@ -318,6 +372,7 @@ impl Window {
             *self = Self {
                 event: Some(source.event),
                 counts: self.counts,
+                silent_from: self.silent_from,
                 has_changed: true,
                 ..Self::new(self.config, now)
             };
@@ -384,25 +439,4 @@ impl Window {
         self.event.filter(|event| *event == info.source.event)?;
         self.track(&info.track.name)?.slot_mut(info.number)
     }
-}
-
-fn is_request(via: Via) -> bool {
-    matches!(via, Via::Relay | Via::Source)
-}
-
-/// Returns when to fetch a segment that became known `via` this way. Frames can overtake each
-/// other, so its own frames may still be on their way.
-fn due(via: Via, now: Instant) -> Instant {
-    if via == Via::Frames {
-        now + PATIENCE
-    } else {
-        now
-    }
-}
-
-/// Returns the latest of the past `times`, or else the earliest. The backoff of an old, failing
-/// request then does not delay a new one.
-fn pick_due(times: impl Iterator<Item = Instant>, now: Instant) -> Option<Instant> {
-    let (past, future): (Vec<_>, Vec<_>) = times.partition(|time| *time <= now);
-    past.into_iter().max().or(future.into_iter().min())
 }

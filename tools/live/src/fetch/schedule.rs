@@ -1,12 +1,12 @@
-//! Selects the server and the time for each repair. Time is an input.
+//! Selects the server and the time for each request. Time is an input.
 //!
-//! A *round* asks several relays one after another, and then the source. After a failed round, the
-//! next one starts 0.5 s later, and the interval doubles up to 30 s.
+//! A *round* asks up to three relays for one target, then the source, and then the relay that the
+//! source names. After a failed round, the next one starts 0.5 s later, and the interval doubles.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use opus_core::Rng;
-use rand::{RngExt, seq::IndexedRandom};
+use rand::seq::SliceRandom;
 use tokio::time::Instant;
 
 use crate::{
@@ -18,45 +18,36 @@ use crate::{
 #[cfg(test)]
 mod tests;
 
-/// Maximum number of requests in flight. Lists come on top.
-const RUNNING_MAX: usize = 10;
+/// Maximum number of concurrent rounds for data, which share their lines with the nodes. Further
+/// targets wait. Lists come on top.
+const ROUNDS_MAX: usize = 4;
 
-/// The part of them that may fetch old segments, and the maximum of these per server.
-const BACKFILL_MAX: usize = 6;
-const BACKFILL_PER_SERVER_MAX: usize = 3;
-
-/// Relays per round for a segment at the live edge. Even if all hang, the round ends before the
-/// playlist marks a gap.
-const RELAYS_PER_ROUND_LIVE: usize = 3;
+/// Even if all of them hang, a round reaches the source before the playlist marks a gap.
+const RELAYS_PER_ROUND: usize = 3;
 
 const RETRY_MIN: Duration = Duration::from_millis(500);
-const RETRY_MAX: Duration = Duration::from_secs(30);
+const RETRY_MAX: Duration = Duration::from_secs(8);
 
-/// A relay without frames gets its segments by polling, and must notice when they resume.
-const RETRY_NEWEST_MAX: Duration = Duration::from_secs(2);
+/// Interval of requests for the newest descriptions. It adds to the viewers' delay.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Maximum random delay before asking the source for a segment. If all relays have missed it, the
-/// first one gets it, and the source refers the others to that relay.
-const SOURCE_JITTER: Duration = Duration::from_millis(300);
+/// Time for which a relay that has hung or failed is not asked.
+const AVOID_TIME: Duration = Duration::from_secs(10);
 
-/// Pause of requests for old segments after the source has refused one.
-const SOURCE_PAUSE: Duration = Duration::from_secs(1);
-
-/// Requests for the live edge of one track at the source. More would only share its line.
-const LIVE_AT_SOURCE_MAX: usize = 2;
-
-/// After this wait for the source, another relay may have fetched the segment.
-const QUEUED_MAX: Duration = Duration::from_secs(1);
+/// Pause after the source has refused data. Refusals cost its line too.
+const SOURCE_PAUSE: Duration = Duration::from_millis(200);
 
 /// The servers that may be asked, as base URLs or routes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Servers {
     pub relays: Vec<String>,
-    /// Whether the search for relays has finished. Until then, old segments are not requested from
-    /// the source.
+    /// Whether the search for relays has finished. Until then, the source is not asked.
     pub is_resolved: bool,
     /// The ways to the source, the direct one first.
     pub source: Vec<String>,
+    /// Whether other relays get the stream from their nodes. A relay without frames may then have
+    /// been shed, and must not take the stream from the source.
+    pub are_relays_fed: bool,
 }
 
 /// One HTTP request.
@@ -65,11 +56,8 @@ pub(crate) struct Request {
     pub target: Target,
     pub server: String,
     pub is_source: bool,
-    pub is_live: bool,
     /// Earlier rounds with a timeout. Each gives the next request more time.
     pub timeouts: u32,
-    /// False if the relay that the source has named is unreachable or slow.
-    pub can_wait: bool,
 }
 
 /// The result of a request.
@@ -98,20 +86,14 @@ pub(crate) enum FetchAction {
 #[derive(Debug)]
 pub(crate) struct Schedule {
     rng: Rng,
+    /// One for each target that is due.
     repairs: BTreeMap<TargetKey, Repair>,
-    running: Vec<(TargetKey, Request)>,
-    /// Relays that have hung or failed: the count in a row, and until when they are avoided.
-    penalties: BTreeMap<String, (u32, Instant)>,
-    /// The relay that was last too slow for a segment. Its short replies end no penalty.
-    slow: Option<String>,
-    /// The relay whose list last had a new segment. It is the first choice for that segment.
-    informant: Option<String>,
-    /// The way by which the source last answered.
-    source_way: Option<String>,
-    /// Whether a segment at the live edge is overdue. Old ones then give way.
-    is_behind: bool,
+    running: BTreeMap<TargetKey, Request>,
+    /// Servers that have hung or failed, and until when they are avoided.
+    avoided: BTreeMap<String, Instant>,
+    /// The way to the source that has failed last.
+    failed_way: Option<String>,
     source_paused_until: Option<Instant>,
-    deadline: Option<Instant>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -124,38 +106,24 @@ enum TargetKey {
 
 #[derive(Debug)]
 struct Repair {
+    /// The [`Want::due`] that the counts belong to.
     due: Instant,
     not_before: Instant,
-    rounds: u32,
+    failures: u32,
     timeouts: u32,
-    /// A relay that the source has named.
+    /// The relay that the source has named.
     referral: Option<String>,
-    round: Round,
+    round: Option<Round>,
 }
 
 #[derive(Debug, Default)]
 struct Round {
-    asked: Vec<String>,
-    stage: Stage,
-    /// Since when it waits for other requests to the source.
-    queued: Option<Instant>,
-    /// Whether the source has named a relay, which will soon have the target.
-    is_referred: bool,
+    relays: Vec<String>,
+    has_asked_source: bool,
     has_timed_out: bool,
-    /// Whether a relay that may have the target could not deliver it.
-    is_doubtful: bool,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Stage {
-    #[default]
-    Relays,
-    /// The random delay before the request to the source.
-    Paused,
-    AskedSource,
-}
-
-/// The next step of a repair.
+/// The next step of a round.
 enum NextServer {
     Relay(String),
     Source(String),
@@ -168,47 +136,54 @@ impl Schedule {
         Self {
             rng,
             repairs: BTreeMap::new(),
-            running: Vec::new(),
-            penalties: BTreeMap::new(),
-            slow: None,
-            informant: None,
-            source_way: None,
-            is_behind: false,
+            running: BTreeMap::new(),
+            avoided: BTreeMap::new(),
+            failed_way: None,
             source_paused_until: None,
-            deadline: None,
         }
     }
 
-    /// Returns the requests to start now. `wants` are all current ones, most urgent first.
+    /// Returns the requests to start now. `wants` are all current ones, most urgent first. Call it
+    /// after each outcome, and a few times per second.
     pub(crate) fn poll(
         &mut self,
         wants: &[Want],
         servers: &Servers,
         now: Instant,
     ) -> Vec<FetchAction> {
-        self.penalties
-            .retain(|relay, (_, until)| now < *until || servers.relays.contains(relay));
-        self.deadline = None;
-        let mut segments = wants
-            .iter()
-            .filter(|it| matches!(it.target, Target::Segment(_)));
-        self.is_behind = segments.any(|it| it.is_live && it.due <= now);
-        let (mut old, mut actions) = (std::mem::take(&mut self.repairs), Vec::new());
-        for want in wants {
+        self.avoided.retain(|_, until| now < *until);
+        self.source_paused_until.take_if(|until| now >= *until);
+
+        let mut known = std::mem::take(&mut self.repairs);
+        let mut queue = Vec::new();
+        for want in wants.iter().filter(|want| want.due <= now) {
             let key = TargetKey::of(&want.target);
             if self.repairs.contains_key(&key) {
                 continue;
             }
-            let is_running = self.running.iter().any(|(running, _)| *running == key);
-            let mut repair = old.remove(&key).unwrap_or_else(|| Repair::new(want.due));
-            if !is_running {
-                repair.renew(want.due);
-                actions.extend(self.act(want, &mut repair, servers, now));
+            let mut repair = known.remove(&key).unwrap_or_else(|| Repair::new(want.due));
+            if repair.due != want.due {
+                (repair.due, repair.not_before, repair.failures) = (want.due, now, 0);
             }
-            if repair.not_before > now {
-                self.deadline = self.deadline.into_iter().chain([repair.not_before]).min();
+            if now >= repair.not_before && !self.running.contains_key(&key) {
+                queue.push((repair.failures, want));
             }
             self.repairs.insert(key, repair);
+        }
+
+        // Segments that no server has must not keep older ones waiting.
+        queue.sort_by_key(|(failures, _)| *failures);
+        let mut rounds = self.data_rounds();
+        let mut actions = Vec::new();
+        for (_, want) in queue {
+            let key = TargetKey::of(&want.target);
+            if key.is_data() && self.repairs[&key].round.is_none() {
+                if rounds >= ROUNDS_MAX {
+                    continue;
+                }
+                rounds += 1;
+            }
+            actions.extend(self.act(key, want, servers, now));
         }
         actions
     }
@@ -221,257 +196,151 @@ impl Schedule {
         now: Instant,
     ) {
         let key = TargetKey::of(&request.target);
-        self.running.retain(|(running, _)| *running != key);
-        let server = &request.server;
-        let is_segment = matches!(request.target, Target::Segment(_));
-        if is_segment && !request.is_source && outcome == FetchOutcome::TimedOut {
-            self.slow = Some(server.clone());
-        }
+        self.running.remove(&key);
+
         let has_failed = matches!(outcome, FetchOutcome::TimedOut | FetchOutcome::Failed);
-        if has_failed {
-            let count = self.penalties.get(server).map_or(0, |(count, _)| *count) + 1;
-            let until = now + backoff(count + 1, RETRY_MAX);
-            self.penalties.insert(server.clone(), (count, until));
-        } else {
-            if self.slow.as_ref() != Some(server) || is_segment && outcome == FetchOutcome::Useful {
-                self.penalties.remove(server);
-            }
-            if request.is_source {
-                self.source_way = Some(server.clone());
-            }
+        if has_failed && request.is_source {
+            self.failed_way = Some(request.server.clone());
+        } else if has_failed {
+            self.avoided
+                .insert(request.server.clone(), now + AVOID_TIME);
         }
-        if key == TargetKey::Newest && outcome == FetchOutcome::Useful {
-            self.informant = Some(server.clone()).filter(|_| !request.is_source);
-        }
-        if request.is_source && !request.is_live && outcome == FetchOutcome::Busy(None) {
-            self.source_paused_until = Some(now + SOURCE_PAUSE);
-        }
+
         let Some(repair) = self.repairs.get_mut(&key) else {
             return;
         };
-        repair.round.has_timed_out |= outcome == FetchOutcome::TimedOut;
-        repair.round.is_doubtful |= !matches!(outcome, FetchOutcome::Useful | FetchOutcome::Absent);
-        // A refusal usually means a dead source. A tunnel to it would delay the takeover.
-        if request.is_source && has_failed && (repair.round.has_timed_out || repair.rounds > 1) {
-            repair.round.stage = Stage::Paused;
-        }
-        if let FetchOutcome::Busy(referral) = outcome
-            && request.is_source
-        {
-            repair.round.is_referred = referral.is_some();
-            repair.referral = referral;
+        match outcome {
+            FetchOutcome::Useful if key == TargetKey::Newest => repair.end_round(&key, now),
+            FetchOutcome::Busy(referral) if request.is_source && key.is_data() => {
+                repair.referral = referral;
+                self.source_paused_until = Some(now + SOURCE_PAUSE);
+            }
+            FetchOutcome::TimedOut => repair.round.get_or_insert_default().has_timed_out = true,
+            FetchOutcome::Useful
+            | FetchOutcome::Absent
+            | FetchOutcome::Busy(_)
+            | FetchOutcome::Failed => {}
         }
     }
 
     /// Ends all backoffs.
     pub(crate) fn retry_now(&mut self) {
         for repair in self.repairs.values_mut() {
-            (repair.not_before, repair.rounds) = (repair.due, 0);
+            (repair.not_before, repair.failures) = (repair.due, 0);
         }
     }
 
     /// Returns up to `count` random relays, healthy ones first. Tunnels are the last resort.
     pub(crate) fn sample(&mut self, servers: &Servers, count: usize) -> Vec<String> {
-        let shuffled = servers.relays.sample(&mut self.rng, servers.relays.len());
-        let mut relays: Vec<_> = shuffled.cloned().collect();
-        if !relays.iter().all(|it| is_route(it)) {
-            relays.retain(|it| !is_route(it));
+        let mut relays = self.ranked(servers);
+        if !relays.iter().all(|relay| is_route(relay)) {
+            relays.retain(|relay| !is_route(relay));
         }
-        relays.sort_by_key(|relay| self.penalties.contains_key(relay));
-        relays.truncate(count);
-        relays
+        relays.into_iter().take(count).cloned().collect()
     }
 
-    /// Returns when the next repair is due.
-    pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.deadline
+    /// Includes requests whose target has arrived by another way.
+    fn data_rounds(&self) -> usize {
+        let is_open = |key: &TargetKey| {
+            let repair = self.repairs.get(key);
+            repair.is_some_and(|repair| repair.round.is_some())
+        };
+        let open = self.repairs.keys().filter(|key| is_open(key));
+        let obsolete = self.running.keys().filter(|key| !is_open(key));
+        open.chain(obsolete).filter(|key| key.is_data()).count()
     }
 
     fn act(
         &mut self,
+        key: TargetKey,
         want: &Want,
-        repair: &mut Repair,
         servers: &Servers,
         now: Instant,
     ) -> Option<FetchAction> {
-        if now < repair.not_before || !self.has_room(want) {
-            return None;
-        }
-        let (server, is_source) = match self.step(want, repair, servers, now) {
-            NextServer::Relay(relay) => (relay, false),
-            NextServer::Source(source) => (source, true),
-            NextServer::Wait => return None,
-            NextServer::EndRound if want.is_live && repair.round.is_referred => {
-                repair.end_round(&want.target, now);
-                repair.not_before = now + RETRY_MIN;
-                repair.rounds = 1;
-                return None;
+        let next = self.next_server(&key, want, servers);
+        let repair = self.repairs.get_mut(&key)?;
+        let round = repair.round.get_or_insert_default();
+        let (server, is_source) = match next {
+            NextServer::Relay(relay) => {
+                round.relays.push(relay.clone());
+                (relay, false)
             }
+            NextServer::Source(way) => {
+                round.has_asked_source = true;
+                (way, true)
+            }
+            NextServer::Wait => return None,
             NextServer::EndRound => {
-                repair.end_round(&want.target, now);
+                repair.end_round(&key, now);
                 return Some(FetchAction::Failed(want.target.clone()));
             }
         };
-        repair.round.asked.push(server.clone());
-        if is_source {
-            repair.round.stage = Stage::AskedSource;
-        }
+
         let request = Request {
             target: want.target.clone(),
             server,
             is_source,
-            is_live: want.is_live,
             timeouts: repair.timeouts,
-            can_wait: repair
-                .referral
-                .as_ref()
-                .is_none_or(|it| !self.penalties.contains_key(it)),
         };
-        self.running
-            .push((TargetKey::of(&want.target), request.clone()));
+        self.running.insert(key, request.clone());
         Some(FetchAction::Send(request))
     }
 
-    fn has_room(&self, want: &Want) -> bool {
-        let backfill = self.running.iter().filter(|(_, it)| !it.is_live).count();
-        match want.target {
-            Target::Newest | Target::Older(_) => true,
-            Target::Segment(_) | Target::Init(..) => {
-                let backfill_max = if self.is_behind { 2 } else { BACKFILL_MAX };
-                self.running.len() < RUNNING_MAX && (want.is_live || backfill < backfill_max)
-            }
-        }
-    }
+    fn next_server(&mut self, key: &TargetKey, want: &Want, servers: &Servers) -> NextServer {
+        let relays = self.ranked(servers);
+        let (repair, fresh) = (&self.repairs[key], Round::default());
+        let round = repair.round.as_ref().unwrap_or(&fresh);
+        let is_new = |relay: &&String| !round.relays.contains(relay);
+        let is_healthy = |relay: &&String| !self.avoided.contains_key(*relay);
 
-    fn step(
-        &mut self,
-        want: &Want,
-        repair: &mut Repair,
-        servers: &Servers,
-        now: Instant,
-    ) -> NextServer {
-        if let Some(relay) = repair
-            .referral
-            .clone()
-            .filter(|it| !repair.round.asked.contains(it) && !self.is_avoided(it, now))
+        if let Some(relay) = repair.referral.as_ref().filter(is_new).filter(is_healthy) {
+            return NextServer::Relay(relay.clone());
+        }
+        if round.has_asked_source {
+            return NextServer::EndRound;
+        }
+
+        // Every relay has the newest descriptions, unless none has.
+        let relays_max = if *key == TargetKey::Newest {
+            1
+        } else {
+            RELAYS_PER_ROUND
+        };
+        // If all are avoided, the fault was probably local.
+        let tries_all = repair.failures > 0 && !relays.iter().any(is_healthy);
+        let mut untried = relays.into_iter().filter(is_new);
+        if round.relays.len() < relays_max
+            && let Some(relay) = untried.find(|relay| tries_all || is_healthy(relay))
         {
-            return NextServer::Relay(relay);
+            return NextServer::Relay(relay.clone());
         }
-        if repair.round.stage == Stage::AskedSource {
-            return NextServer::EndRound;
+
+        if !servers.is_resolved {
+            return NextServer::Wait;
         }
-        if let Some(step) = self.pick_relay(want, repair, servers, now) {
-            return step;
-        }
-        let ways = servers
-            .source
-            .iter()
-            .filter(|it| !repair.round.asked.contains(it));
-        let Some(source) = ways.min_by_key(|it| self.source_way.as_ref() != Some(it)) else {
-            return NextServer::EndRound;
-        };
-        let is_data = matches!(want.target, Target::Segment(_) | Target::Init(..));
-        let is_spared = if is_data {
-            !want.is_live && repair.round.is_doubtful && repair.rounds < 2
-        } else {
-            // While the encoder is silent, all relays poll.
-            want.target == Target::Newest
-                && repair.rounds > 2
-                && !repair.rounds.is_multiple_of(4)
-                && !servers.relays.is_empty()
-        };
-        let is_early =
-            !servers.is_resolved && (!want.is_live || want.target == Target::Older(None));
-        let is_paused = self.source_paused_until.is_some_and(|until| now < until);
-        let has_rivals = is_data && want.is_live && !servers.relays.is_empty();
-        let is_occupied = if want.is_live {
-            let at_source = self.running.iter().filter(|(_, it)| it.is_source);
-            let same_track = at_source.filter(|(_, it)| match (&it.target, &want.target) {
-                (Target::Segment(a), Target::Segment(b)) => a.track.name == b.track.name,
-                _ => false,
-            });
-            same_track.count() >= LIVE_AT_SOURCE_MAX
-        } else {
-            is_paused || self.is_behind || self.backfill_at(source) > 0
-        };
-        let is_stale = repair.round.queued.is_some_and(|it| now - it > QUEUED_MAX);
-        if is_spared {
-            NextServer::EndRound
-        } else if is_stale && !servers.relays.is_empty() {
-            repair.rounds = repair.rounds.min(if want.is_live { 0 } else { 4 });
-            repair.end_round(&want.target, now);
-            NextServer::Wait
-        } else if is_early || is_occupied {
-            repair.round.queued.get_or_insert(now);
-            NextServer::Wait
-        } else if has_rivals && repair.round.stage == Stage::Relays {
-            repair.round.stage = Stage::Paused;
-            repair.not_before = now + SOURCE_JITTER.mul_f64(self.rng.random_range(0.01..1.0));
-            NextServer::Wait
-        } else {
-            NextServer::Source(source.clone())
+        let has_failed = |way: &&String| self.failed_way.as_ref() == Some(way);
+        match servers.source.iter().min_by_key(has_failed) {
+            None => NextServer::EndRound,
+            Some(_) if servers.are_relays_fed && !want.is_passed => NextServer::EndRound,
+            Some(_) if key.is_data() && !self.is_source_free() => NextServer::Wait,
+            Some(way) => NextServer::Source(way.clone()),
         }
     }
 
-    /// Returns `None` if the round has asked enough relays.
-    fn pick_relay(
-        &mut self,
-        want: &Want,
-        repair: &Repair,
-        servers: &Servers,
-        now: Instant,
-    ) -> Option<NextServer> {
-        let relays_max = match want.target {
-            Target::Newest => 1,
-            Target::Older(_) | Target::Init(..) => RELAYS_PER_ROUND_LIVE,
-            Target::Segment(_) if want.is_live => RELAYS_PER_ROUND_LIVE,
-            Target::Segment(_) => usize::MAX,
-        };
-        if repair.round.asked.len() >= relays_max {
-            return None;
-        }
-        let is_avoided = |relay: &String| self.is_avoided(relay, now);
-        // If all are avoided, the fault was probably local. Later rounds try them anyway.
-        let tries_all = repair.rounds > 0 && servers.relays.iter().all(is_avoided);
-        let relays = servers
-            .relays
-            .iter()
-            .filter(|relay| !repair.round.asked.contains(relay));
-        let mut usable: Vec<_> = relays
-            .filter(|relay| tries_all || !is_avoided(relay))
-            .collect();
-        // A tunnel takes time to open, and may burden a third node.
-        let is_hurried = want.is_live && repair.rounds == 0 && !repair.round.asked.is_empty();
-        if is_hurried || !usable.iter().all(|it| is_route(it)) {
-            usable.retain(|it| !is_route(it));
-        }
-        let informant = usable
-            .iter()
-            .find(|relay| self.informant.as_ref() == Some(relay));
-        if let Some(relay) = informant.filter(|_| want.is_live && repair.rounds == 0) {
-            return Some(NextServer::Relay((*relay).clone()));
-        }
-        let least = usable.iter().map(|relay| self.backfill_at(relay)).min()?;
-        if !want.is_live && least >= BACKFILL_PER_SERVER_MAX {
-            return Some(NextServer::Wait);
-        }
-        let idle: Vec<_> = usable
-            .into_iter()
-            .filter(|it| self.backfill_at(it) == least)
-            .collect();
-        idle.choose(&mut self.rng)
-            .map(|relay| NextServer::Relay((*relay).clone()))
+    /// Returns the relays in random order, but avoided ones last. Tunnels come before those: they
+    /// take time to open, and may burden a third node.
+    fn ranked<'a>(&mut self, servers: &'a Servers) -> Vec<&'a String> {
+        let mut relays: Vec<_> = servers.relays.iter().collect();
+        relays.shuffle(&mut self.rng);
+        relays.sort_by_key(|relay| (self.avoided.contains_key(*relay), is_route(relay)));
+        relays
     }
 
-    fn is_avoided(&self, relay: &str, now: Instant) -> bool {
-        self.penalties.get(relay).is_some_and(|(_, it)| now < *it)
-    }
-
-    fn backfill_at(&self, server: &str) -> usize {
-        let requests = self.running.iter().map(|(_, request)| request);
-        requests
-            .filter(|it| !it.is_live && it.server == server)
-            .count()
+    /// One download at a time leaves room for the stream on the source's line.
+    fn is_source_free(&self) -> bool {
+        let mut running = self.running.iter();
+        self.source_paused_until.is_none()
+            && !running.any(|(key, request)| key.is_data() && request.is_source)
     }
 }
 
@@ -481,8 +350,14 @@ impl TargetKey {
             Target::Newest => Self::Newest,
             Target::Older(_) => Self::Older,
             Target::Init(_, init) => Self::Init(init.digest),
-            Target::Segment(it) => Self::Segment(it.number, it.digest, it.track.name.clone()),
+            Target::Segment(info) => {
+                Self::Segment(info.number, info.digest, info.track.name.clone())
+            }
         }
+    }
+
+    fn is_data(&self) -> bool {
+        matches!(self, Self::Init(_) | Self::Segment(..))
     }
 }
 
@@ -491,41 +366,27 @@ impl Repair {
         Self {
             due,
             not_before: due,
-            rounds: 0,
+            failures: 0,
             timeouts: 0,
             referral: None,
-            round: Round::default(),
+            round: None,
         }
     }
 
-    /// Starts again if the need is a new one.
-    fn renew(&mut self, due: Instant) {
-        if due != self.due {
-            *self = Self {
-                timeouts: self.timeouts,
-                ..Self::new(due)
-            };
-        }
-    }
-
-    fn end_round(&mut self, target: &Target, now: Instant) {
-        let is_newest = *target == Target::Newest;
-        let interval_max = if is_newest {
-            RETRY_NEWEST_MAX
+    fn end_round(&mut self, key: &TargetKey, now: Instant) {
+        let pause = if *key == TargetKey::Newest {
+            POLL_INTERVAL
         } else {
-            RETRY_MAX
+            RETRY_MAX.min(RETRY_MIN * (1 << self.failures.min(8)))
         };
-        self.not_before = now + backoff(self.rounds, interval_max);
-        self.rounds = self.rounds.saturating_add(1);
-        let has_timed_out = std::mem::take(&mut self.round).has_timed_out;
+        self.not_before = now + pause;
+        self.failures = self.failures.saturating_add(1);
+
+        let has_timed_out = self.round.take().is_some_and(|round| round.has_timed_out);
         self.timeouts = if has_timed_out {
             self.timeouts.saturating_add(1)
         } else {
             0
         };
     }
-}
-
-fn backoff(doublings: u32, max: Duration) -> Duration {
-    (RETRY_MIN * (1 << doublings.min(8))).min(max)
 }

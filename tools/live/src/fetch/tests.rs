@@ -32,9 +32,7 @@ async fn fetch_target(target: Target, reply: &str) -> (Result<Body, FetchError>,
         target,
         server,
         is_source: false,
-        is_live: false,
         timeouts: 3,
-        can_wait: false,
     };
     let serve = async {
         let (mut stream, _) = listener.accept().await.unwrap();
@@ -102,16 +100,14 @@ async fn gives_up_on_a_stalled_reply() {
 }
 
 #[test]
-fn slow_download_continues_unless_another_server_may_be_faster() {
-    for (is_source, timeouts, continues) in [(true, 0, true), (false, 1, true), (false, 0, false)] {
+fn slow_download_continues_only_at_the_source_or_after_timeouts() {
+    for (is_source, timeouts, expected_s) in [(true, 0, 108), (false, 0, 4), (false, 9, 32)] {
         let request = Request {
             target: Target::Segment(sign(info(7, &vec![0; 500_000]))),
             server: String::new(),
             is_source,
-            is_live: true,
             timeouts,
-            can_wait: true,
         };
-        assert_eq!(body_timeout(&request, 400_000).as_secs() > 60, continues);
+        assert_eq!(body_timeout(&request, 400_000).as_secs(), expected_s);
     }
 }

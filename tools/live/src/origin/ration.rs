@@ -1,7 +1,7 @@
 //! The source's budget for repairs. Pure: time is an input.
 //!
-//! The source uploads at most twice the stream. The tree takes one copy and its headers, and the
-//! rest is credit for HTTP. A segment goes out once; other relays get it from the first one.
+//! The source uploads at most twice the stream. Its node takes up to 1.15 copies, and the rest is
+//! credit for HTTP. A segment goes out once; other relays get it from the first one.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -11,11 +11,13 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::brake::Brake;
-use crate::{segment::Digest, serve::admission::block_of, tunnel::is_route};
+use crate::{segment::Digest, serve::admission::block_of};
 
 /// Permitted upload per byte of the stream. The rest to 2 is for the nodes' own messages.
 const COPIES: f64 = 1.95;
+
+/// Copies that the node sends at most, with parity and repeats.
+const NODE_COPIES: f64 = 1.15;
 
 /// Bytes on the wire per byte sent, with the headers of the transport.
 const OVERHEAD: f64 = 1.04;
@@ -39,18 +41,11 @@ const LIST_DEBT_MAX: f64 = 64_000.0;
 
 /// Time for a relay to pass a segment on. If requests still arrive, it may be unreachable, and the
 /// segment goes out again. The time doubles with each copy.
-const HANDOVER_TIME: Duration = Duration::from_millis(1_500);
-
-/// The same while that relay answers. It is probably still downloading, over a full line.
-const HANDOVER_TIME_MAX: Duration = Duration::from_secs(6);
+const HANDOVER_TIME: Duration = Duration::from_secs(3);
 
 /// After an old segment, further ones go only to the same relay for this time. After an outage all
 /// relays ask, and their downloads together would crowd the stream out of the line.
 const TURN_TIME: Duration = Duration::from_secs(4);
-
-/// Time for which a relay that could not pass a segment on lets the others ask first. It would
-/// otherwise win most races, because only the others lose time by asking it.
-const YIELD_TIME: Duration = Duration::from_secs(120);
 
 /// Remembered segments. Overflow: the oldest is forgotten, and may go out again.
 const GRANTS_MAX: usize = 4_096;
@@ -60,16 +55,12 @@ const GRANTS_MAX: usize = 4_096;
 pub(super) struct Demand {
     pub(super) digest: Digest,
     pub(super) bytes: usize,
-    /// When it went into the tree, and the time in which all tracks together have its size.
-    pub(super) sent: Instant,
-    pub(super) stream_time: Duration,
-    pub(super) duration: Duration,
-    /// Whether viewers wait for it. Older segments only fill the window of a relay that joins.
+    /// Whether the nodes still carry it.
     pub(super) is_live: bool,
+    /// Whether playlists may wait for it. Other segments only fill a window or a recording.
+    pub(super) is_awaited: bool,
     /// Whether no other relay is known to have it.
     pub(super) is_only_copy: bool,
-    /// Whether the relay can get it from the one that has asked first. Older relays do not say.
-    pub(super) can_wait: Option<bool>,
     /// The base URL of the relay, if it is credible.
     pub(super) relay: Option<String>,
 }
@@ -85,10 +76,6 @@ pub(super) struct Referral {
 /// Why a request is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RationCause {
-    /// The source's line seems full.
-    Braked,
-    /// This relay was slow to pass a segment on, and lets the others ask first.
-    Yields,
     /// The budget is used up.
     NoCredit,
     /// Another relay still has time to pass the segment on.
@@ -108,9 +95,6 @@ pub(super) struct Ration {
     /// When each address block has paid off its lists. The rate of lists bounds the entries.
     lists_paid_at: BTreeMap<IpAddr, Instant>,
     grants: VecDeque<Handout>,
-    brake: Brake,
-    /// The relay that last failed to pass a segment on, and until when it yields.
-    slow: Option<(String, Instant)>,
 }
 
 #[derive(Debug)]
@@ -128,15 +112,13 @@ impl Ration {
             lists: (LIST_BURST_BYTES, now),
             lists_paid_at: BTreeMap::new(),
             grants: VecDeque::new(),
-            brake: Brake::default(),
-            slow: None,
         }
     }
 
-    /// Accounts for new bytes of the stream, and for bytes that went into the tree.
-    pub(super) fn record(&mut self, now: Instant, stream_bytes: usize, tree_bytes: usize) {
+    /// Accounts for new bytes of the stream, and for bytes that the node distributes.
+    pub(super) fn record(&mut self, now: Instant, stream_bytes: usize, frame_bytes: usize) {
         let earned = COPIES * stream_bytes as f64;
-        let cost = OVERHEAD * tree_bytes as f64;
+        let cost = NODE_COPIES * OVERHEAD * frame_bytes as f64;
         if stream_bytes == 0 {
             return self.spend_savings(cost);
         }
@@ -152,13 +134,11 @@ impl Ration {
         let earned = (now - since).as_secs_f64() * bits_per_s as f64 / 8.0;
         self.credit = (self.credit + earned).min(limit.max(self.credit));
         self.recent = (limit, now);
-        self.brake = Brake::default();
     }
 
     /// Decides whether a segment goes out, and charges it.
     pub(super) fn segment(&mut self, now: Instant, demand: Demand) -> Result<(), Referral> {
         self.spend_savings(RESPONSE_BYTES);
-        self.brake.expire(now);
         let earlier = self
             .grants
             .iter()
@@ -166,34 +146,25 @@ impl Ration {
         let grant = earlier.map(|index| &self.grants[index]);
         let cost = OVERHEAD * demand.bytes as f64;
         let needed = if demand.is_live { 1.0 } else { cost };
-        let handover = handover_time(&demand, grant, self.brake.suspects_line(now));
-        let turn = self
+        let last_old = self
             .grants
             .iter()
-            .rfind(|it| !it.demand.is_live)
-            .filter(|it| {
-                !demand.is_live
-                    && now - it.at < TURN_TIME.min(handover)
-                    && it.demand.relay != demand.relay
-            });
-        let is_recent = |it: &Handout| now - it.at < handover * (1 << (it.copies - 1).min(4));
-        // A refusal would lose the segment, whose copy for the tree may never have left.
-        let is_first = demand.is_only_copy && grant.is_none();
-        // A copy that is stuck at a slow relay reaches no viewer, so it does not count.
-        let stuck = grant.and_then(|it| it.stuck_at(&demand));
-        let is_free = is_first || stuck.is_some();
-        self.slow.take_if(|(_, until)| now >= *until);
-        let yields = grant.is_none()
-            && now - demand.sent < HANDOVER_TIME_MAX
-            && (self.slow.as_ref()).is_some_and(|(it, _)| demand.relay.as_ref() == Some(it));
-        // A relay that lacks what others have says nothing about this line.
-        let is_braked = is_first && !self.brake.allows(now, demand.sent, demand.stream_time);
+            .rfind(|handout| !handout.demand.is_awaited);
+        let turn = last_old.filter(|handout| {
+            let is_other = handout.demand.relay != demand.relay;
+            !demand.is_awaited && is_other && now - handout.at < TURN_TIME
+        });
+        let is_recent = |handout: &Handout| {
+            now - handout.at < HANDOVER_TIME * (1 << (handout.copies - 1).min(4))
+        };
+        // A refusal would lose the segment, which the nodes have dropped.
+        let is_free = demand.is_only_copy && !demand.is_live && grant.is_none();
 
         let causes = [
-            is_braked.then_some(RationCause::Braked),
-            yields.then_some(RationCause::Yields),
             (self.credit < needed && !is_free).then_some(RationCause::NoCredit),
-            (grant.is_some_and(is_recent) && !is_free).then_some(RationCause::Handover),
+            grant
+                .is_some_and(is_recent)
+                .then_some(RationCause::Handover),
             turn.map(|_| RationCause::OtherTurn),
         ];
         if let Some(cause) = causes.into_iter().flatten().next() {
@@ -204,10 +175,6 @@ impl Ration {
             return Err(Referral { cause, relay });
         }
 
-        if let Some(relay) = stuck {
-            self.slow = Some((relay, now + YIELD_TIME));
-        }
-        self.brake.charge(now, demand.stream_time);
         if is_free {
             self.spend_savings(cost);
         } else {
@@ -274,38 +241,6 @@ impl Ration {
     }
 }
 
-impl Handout {
-    /// The relay with this first copy, if `other` has found it too slow while viewers wait.
-    fn stuck_at(&self, other: &Demand) -> Option<String> {
-        let is_complaint = other.is_live && other.can_wait == Some(false) && !other.is_hidden();
-        let holder = self.demand.relay.clone().filter(|it| !is_route(it));
-        holder.filter(|_| is_complaint && self.copies == 1 && self.demand.relay != other.relay)
-    }
-}
-
-impl Demand {
-    /// Whether viewers cannot reach the relay, and other relays only through a tunnel.
-    fn is_hidden(&self) -> bool {
-        self.relay.as_deref().is_some_and(is_route)
-    }
-}
-
-/// The time that `demand` waits for the relay that got the `earlier` copy.
-fn handover_time(demand: &Demand, earlier: Option<&Handout>, is_line_full: bool) -> Duration {
-    let holder = earlier.map(|it| &it.demand);
-    if demand.can_wait != Some(true) || holder.is_some_and(|it| it.relay == demand.relay) {
-        HANDOVER_TIME
-    } else if is_line_full || !demand.is_live || demand.is_hidden() {
-        HANDOVER_TIME_MAX
-    } else if holder.is_some_and(Demand::is_hidden) {
-        // Viewers are waiting, and that relay may be behind the very line that has failed.
-        Duration::ZERO
-    } else {
-        // A line with room for a second copy has delivered the first one by then.
-        demand.duration.clamp(HANDOVER_TIME, HANDOVER_TIME_MAX)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -316,12 +251,9 @@ mod tests {
         Demand {
             digest: Digest::of(&number.to_be_bytes()),
             bytes: BYTES,
-            sent: Instant::now(),
-            stream_time: Duration::ZERO,
-            duration: Duration::from_secs(2),
             is_live,
+            is_awaited: is_live,
             is_only_copy: false,
-            can_wait: None,
             relay: Some(format!("http://relay{relay}")),
         }
     }
@@ -349,34 +281,19 @@ mod tests {
     }
 
     #[test]
-    fn viewers_wait_briefly_for_a_slow_relay_and_never_for_a_hidden_one() {
-        let now = Instant::now();
-        let mut ration = Ration::new(now);
-        ration.record(now, 10 * BYTES, 10 * BYTES);
-        let mut is_granted = |s, number, relay: &str| {
-            let demand = Demand {
-                can_wait: Some(true),
-                relay: Some(relay.to_owned()),
-                ..demand(number, true, 0)
-            };
-            ration.segment(now + Duration::from_secs(s), demand).is_ok()
-        };
-        assert!(is_granted(0, 7, "opus-web:40000") && is_granted(0, 7, "http://a"));
-        assert!(is_granted(0, 8, "http://a") && !is_granted(1, 8, "http://b"));
-        assert!(!is_granted(2, 8, "opus-web:40000") && is_granted(2, 8, "http://b"));
-    }
+    fn live_edge_needs_credit_even_as_the_only_copy() {
+        let mut now = Instant::now();
+        let (mut ration, mut copies) = (Ration::new(now), 0);
+        for number in 0..100 {
+            now += Duration::from_secs(2);
+            ration.record(now, BYTES, BYTES);
+            let mut demand = demand(number, true, 1);
+            demand.is_only_copy = true;
 
-    #[test]
-    fn slow_relay_neither_blocks_a_second_copy_nor_gets_the_next_first_one() {
-        let mut ration = Ration::new(Instant::now());
-        let mut is_granted = |number, relay, can_wait| {
-            let mut demand = demand(number, true, relay);
-            (demand.is_only_copy, demand.can_wait) = (true, Some(can_wait));
-            ration.segment(Instant::now(), demand).is_ok()
-        };
-        assert!(is_granted(7, 1, true) && !is_granted(7, 2, true));
-        assert!(is_granted(7, 2, false) && !is_granted(7, 3, false));
-        assert!(!is_granted(8, 1, true) && is_granted(8, 2, true));
+            copies += u32::from(ration.segment(now, demand).is_ok());
+        }
+
+        assert!((70..=75).contains(&copies), "{copies}");
     }
 
     #[test]
@@ -436,7 +353,7 @@ mod tests {
         for newest in 0..100 {
             now += Duration::from_secs(2);
             ration.record(now, BYTES, BYTES);
-            uploaded += BYTES;
+            uploaded += BYTES * 115 / 100;
             for relay in 0..50 {
                 uploaded += 20_000 * usize::from(ration.list(now, 20_000));
                 let number = newest * relay / 49;
@@ -454,7 +371,7 @@ mod tests {
     fn backlog_goes_to_one_relay_also_after_the_end() {
         let start = Instant::now();
         let mut ration = Ration::new(start);
-        ration.record(start, 9 * BYTES, 17 * BYTES);
+        ration.record(start, 9 * BYTES, 14 * BYTES);
         assert!(ration.segment(start, demand(0, false, 1)).is_err());
         let now = start + Duration::from_secs(9);
         ration.record_silence(now, 8 * BYTES as u64);

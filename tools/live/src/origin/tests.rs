@@ -52,6 +52,43 @@ async fn sends_once_and_refers_only_to_the_requester_itself() {
     }
 }
 
+#[test]
+fn backlog_of_another_relay_delays_no_awaited_segment() {
+    let mut now = Instant::now();
+    let config = window::Config {
+        duration: Duration::MAX,
+        memory: u64::MAX,
+        is_recording: false,
+    };
+    let mut window = Window::new(config, now);
+    let (mut snapshot, mut files) = (Snapshot::default(), Vec::new());
+    for number in 0..20 {
+        now += Duration::from_secs(2);
+        let data = data(number, 1_000);
+        let segment = sign(info(number, &data));
+        files.push(segment.file_name());
+        window.handle_segment(&segment, data, Via::Own, now);
+        snapshot = window.advance(now).unwrap();
+    }
+    let origin = OriginServer::new(
+        "hall1",
+        watch::channel(Arc::default()).1,
+        watch::channel(Arc::default()).1,
+    );
+    let request = |number: usize, relay: &str| {
+        let demand = origin.demand(&snapshot, "hi", &files[number], Some(relay.into()), now);
+        let granted = origin.ration().segment(now, demand.unwrap());
+        granted.map_err(|referral| referral.cause)
+    };
+
+    assert_eq!(request(0, "recorder"), Ok(()));
+    // The node gave up on these segments 2 to 6 s ago.
+    assert_eq!(request(14, "first"), Ok(()));
+    assert_eq!(request(12, "second"), Ok(()));
+    assert_eq!(request(11, "second"), Err(RationCause::OtherTurn));
+    assert_eq!(request(1, "recorder"), Ok(()));
+}
+
 #[tokio::test]
 async fn serves_no_viewers_and_no_playlists() {
     let (url, _) = origin();

@@ -219,7 +219,7 @@ impl Air {
         edge
     }
 
-    /// Adopts the commands that came here or through the tree.
+    /// Adopts the commands that came here or in frames.
     fn update_programme(&mut self, snapshot: &Snapshot) {
         let cue = self.sender.take_cue();
         let Some(term) = &mut self.term else {
@@ -320,7 +320,7 @@ impl Air {
             return Ok(false);
         };
         if self.term.as_ref().is_some_and(|it| it.announced.is_none()) {
-            // Most relays have these segments, so they bypass the tree. The others fetch them.
+            // Most relays have these segments, so they bypass the node. The others fetch them.
             for copy in self.sequencer.missing(&self.sender.snapshot(), &source) {
                 let info = self.sender.signer.segment(copy.info)?;
                 self.sender.window.publish(info, copy.data, copy.init).await;

@@ -1,4 +1,4 @@
-//! Signs segments and announcements, and sends them into the tree and into the own window.
+//! Signs segments and announcements, and passes them to the node and to the own window.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -166,8 +166,8 @@ impl Sender {
             (false, true) | (true, false) => {}
         }
         let is_uploaded = is_sent && members.has_receivers;
-        let tree_bytes = frames.iter().map(Bytes::len).filter(|_| is_uploaded).sum();
-        self.origin.record(stream_bytes, tree_bytes);
+        let frame_bytes = frames.iter().map(Bytes::len).filter(|_| is_uploaded).sum();
+        self.origin.record(stream_bytes, frame_bytes);
         Ok(())
     }
 }

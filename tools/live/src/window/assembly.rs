@@ -75,9 +75,4 @@ impl Assembly {
             Progress::Damaged
         }
     }
-
-    /// Whether the last frame has arrived. Frames that are still absent are then probably lost.
-    pub(super) fn has_last(&self) -> bool {
-        self.present.last() == Some(&true)
-    }
 }

@@ -12,22 +12,13 @@ use super::{
     want::Target,
 };
 use crate::{
-    frame::{self, Chunk},
+    frame::Chunk,
     segment::{Init, Segment, SegmentInfo},
 };
 
-/// Time for the frames of a segment to arrive, before the relay fetches it.
-pub(super) const PATIENCE: Duration = Duration::from_millis(700);
-
-/// Time after which the playlist continues without a missing segment.
-const GAP_AFTER: Duration = Duration::from_secs(6);
-
-/// Minimum time between the arrival of a later segment and the gap. After an outage, the relay
-/// needs it to fetch the missed segments.
-const BLOCKED_MIN: Duration = Duration::from_secs(2);
-
-/// Maximum of that time. The live edge does not wait for a long repair.
-const BLOCKED_MAX: Duration = Duration::from_secs(8);
+/// Time for requests before the playlist continues without a segment. It starts when the node has
+/// given up, so the node's own wait of 6 s takes nothing from it.
+const GAP_AFTER: Duration = Duration::from_secs(8);
 
 /// Time for the recorder to write a late segment, and for other relays to fetch it.
 const LATE_HOLD: Duration = Duration::from_secs(30);
@@ -41,9 +32,7 @@ pub(super) type Inits = BTreeMap<Init, Bytes>;
 /// The state of one segment number.
 #[derive(Debug)]
 pub(super) struct Slot {
-    /// When the relay learned that the number exists.
-    since: Instant,
-    /// When to fetch the segment, or its description.
+    /// When to fetch the segment, or its description, once the node will not deliver it.
     pub(super) due: Instant,
     /// When a later segment was complete, or the event ended, while this one was missing.
     blocked: Option<Instant>,
@@ -65,9 +54,8 @@ struct Arriving {
 }
 
 impl Slot {
-    pub(super) fn new(now: Instant, due: Instant) -> Self {
+    pub(super) fn new(due: Instant) -> Self {
         Self {
-            since: now,
             due,
             blocked: None,
             has_failed: false,
@@ -77,8 +65,8 @@ impl Slot {
         }
     }
 
-    /// Adds a description, whose data is to be fetched at `due`. Returns whether it is new.
-    pub(super) fn describe(&mut self, info: &Segment, due: Instant) -> bool {
+    /// Adds a description. Returns whether it is new.
+    pub(super) fn describe(&mut self, info: &Segment) -> bool {
         let is_beaten = |held: &Held| rank(&held.info) <= rank(info);
         if self.is_final || self.held.as_ref().is_some_and(is_beaten) {
             return false;
@@ -97,16 +85,12 @@ impl Slot {
             assembly: None,
             data: (info.length == 0).then(Bytes::new),
         });
-        (self.due, self.has_failed) = (due, false);
+        self.has_failed = false;
         true
     }
 
-    /// Adds a frame of a described segment. While frames arrive in order, each one postpones the
-    /// fetch to `due`, unless they come at less than two thirds of the stream's rate.
-    pub(super) fn add(&mut self, chunk: &Chunk, due: Instant, now: Instant) -> Progress {
-        let part = (chunk.index + 1) as f64 / frame::count(chunk.segment.length).max(1) as f64;
-        let played = Duration::from_millis(chunk.segment.duration_ms.into()).mul_f64(part);
-        let due = due.min(self.since + PATIENCE + played * 3 / 2);
+    /// Adds a frame of a described segment.
+    pub(super) fn add(&mut self, chunk: &Chunk) -> Progress {
         let candidate = self.candidate(&chunk.segment);
         let Some(candidate) = candidate.filter(|it| it.data.is_none() && !chunk.data.is_empty())
         else {
@@ -116,14 +100,8 @@ impl Slot {
             .assembly
             .get_or_insert_with(|| Assembly::new(&chunk.segment));
         let progress = assembly.add(chunk);
-        match &progress {
-            Progress::Complete(data) => {
-                (candidate.data, candidate.assembly) = (Some(data.clone()), None);
-                self.due = self.due.min(self.since);
-            }
-            Progress::Added if !assembly.has_last() && due > now => self.due = due,
-            Progress::Damaged => self.due = self.due.min(self.since),
-            Progress::Added | Progress::Repeated => {}
+        if let Progress::Complete(data) = &progress {
+            (candidate.data, candidate.assembly) = (Some(data.clone()), None);
         }
         progress
     }
@@ -177,13 +155,7 @@ impl Slot {
 
     /// Whether the playlist should continue without the segment.
     pub(super) fn is_lost(&self, now: Instant) -> bool {
-        let is_hopeless = self.has_failed && now >= self.since + GAP_AFTER;
-        let patience = if is_hopeless {
-            BLOCKED_MIN
-        } else {
-            BLOCKED_MAX
-        };
-        self.blocked.is_some_and(|at| now >= at + patience)
+        self.blocked.is_some_and(|at| now >= at + GAP_AFTER)
     }
 
     /// Whether a recording may still lack the segment.

@@ -180,6 +180,7 @@ fn renders_maps_discontinuities_gaps_and_the_end() {
     });
     relay.receive(&fragment);
     assert_eq!(relay.listed(), [0], "the initialization segment is missing");
+    relay.wait(700);
     assert!(matches!(relay.due()[..], [Target::Init(..)]));
     relay.window.handle_init(Bytes::from_static(b"forged"));
     relay.window.handle_init(Bytes::from_static(b"init"));

@@ -8,9 +8,12 @@ use super::{
     published::Published,
     slot::{Inits, Slot},
     snapshot::TrackView,
-    want::Want,
+    want::{Target, Want},
 };
-use crate::segment::{SegmentInfo, Track};
+use crate::{
+    segment::{SegmentInfo, Track},
+    takeover::tolerance,
+};
 
 /// Maximum number of segments: nine hours at 2 s each. Older ones are dropped.
 const SLOTS_MAX: u64 = 16_384;
@@ -21,6 +24,12 @@ const GRACE_SLOTS: u64 = 2;
 
 /// Segments that a player needs to start.
 const LISTED_MIN: u64 = 3;
+
+/// Time for overtaken frames to arrive. Those of a released source may be out of order.
+const REORDER_TIME: Duration = Duration::from_millis(700);
+
+/// Segments by which another server's list may be ahead: the node's wait of 6 s, at 1 s each.
+const LIST_MARGIN: u64 = 8;
 
 /// A joining relay offers an incomplete window after this time.
 const JOIN_PATIENCE: Duration = Duration::from_secs(8);
@@ -47,10 +56,10 @@ pub(super) struct TrackWindow {
     joined: Instant,
     /// The announced `next`, once an announcement has named the track.
     pub(super) announced: Option<u64>,
-    /// When the next segment is overdue.
-    pub(super) overdue_at: Instant,
-    /// False if nobody had the overdue segment, so that the encoder itself is late.
-    pub(super) is_on_schedule: bool,
+    /// The node will deliver no segment before this number.
+    passed: u64,
+    /// When the next segment is overdue. Only the status and the source's ration depend on it.
+    overdue_at: Instant,
     /// Number of segments that the playlist has skipped.
     pub(super) gaps: u64,
     pub(super) newest_gap: Option<u64>,
@@ -65,61 +74,74 @@ impl TrackWindow {
             published: None,
             joined: now,
             announced: None,
+            passed: 0,
             overdue_at: now,
-            is_on_schedule: false,
             gaps: 0,
             newest_gap: None,
         };
-        window.expect_next(now, false);
+        window.expect_next(now);
         window
     }
 
-    /// Returns the slot of `number`, and creates all slots up to it. Their descriptions are to be
-    /// fetched at `due`. Returns `None` for a number that is too old.
-    pub(super) fn open(&mut self, number: u64, now: Instant, due: Instant) -> Option<&mut Slot> {
+    /// Returns the slot of `number`, and creates all slots up to it. Returns `None` for a number
+    /// that is too old.
+    pub(super) fn open(&mut self, number: u64, now: Instant) -> Option<&mut Slot> {
         if self.slots.is_empty() || number >= self.next() + SLOTS_MAX {
             self.slots.clear();
             (self.first, self.published, self.joined) = (number, None, now);
         }
         while self.next() <= number {
-            self.slots.push_back(Slot::new(now, due));
+            self.slots.push_back(Slot::new(now));
         }
         let oldest = self.next().saturating_sub(SLOTS_MAX);
         while self.first > number.max(oldest) && self.published.is_none() {
-            self.slots.push_front(Slot::new(now, now));
+            self.slots.push_front(Slot::new(now));
             self.first -= 1;
         }
         self.drop_before(oldest, now);
         self.slot_mut(number)
     }
 
-    /// Notes that the newest segment has appeared. If a request revealed it, it was already
-    /// overdue, and this delay must not add up from segment to segment.
-    pub(super) fn expect_next(&mut self, now: Instant, was_requested: bool) {
-        let recent = self.slots.iter().rev().take(5).filter_map(Slot::info);
-        let longest_ms = recent.map(|info| u64::from(info.duration_ms)).max();
-        let duration = Duration::from_millis(longest_ms.unwrap_or(self.target_ms()));
-        let on_time = now + duration;
-        let scheduled = (self.overdue_at + duration + duration / 50).max(now + duration * 3 / 4);
-        self.overdue_at = if was_requested {
-            on_time
-        } else {
-            on_time + duration / 4 + Duration::from_millis(200)
-        };
-        // A tree that is a little too slow delays each segment a little more than the last.
-        if std::mem::replace(&mut self.is_on_schedule, true) {
-            self.overdue_at = self.overdue_at.min(scheduled);
+    /// Notes that the stream has passed the segments before `next`.
+    pub(super) fn pass(&mut self, next: u64, now: Instant) {
+        let next = next.min(self.next());
+        for number in self.passed.max(self.first)..next {
+            if let Some(slot) = self.slot_mut(number) {
+                slot.due = now + REORDER_TIME;
+            }
+        }
+        self.passed = self.passed.max(next);
+    }
+
+    /// Notes the announced `next`. The first one marks the window from before the relay joined.
+    pub(super) fn announce(&mut self, next: u64) {
+        if self.announced.replace(next).is_none() {
+            self.passed = self.passed.max(next);
         }
     }
 
+    /// Notes that the newest segment has appeared.
+    pub(super) fn expect_next(&mut self, now: Instant) {
+        let recent = self.slots.iter().rev().take(5).filter_map(Slot::info);
+        let longest_ms = recent.map(|info| u64::from(info.duration_ms)).max();
+        let duration = Duration::from_millis(longest_ms.unwrap_or(self.target_ms()));
+        self.overdue_at = now + duration + tolerance(duration);
+    }
+
     /// Holds the complete segments, and extends the playlist. Returns whether anything changed.
-    pub(super) fn advance(&mut self, inits: &Inits, ended: bool, now: Instant) -> bool {
+    pub(super) fn advance(
+        &mut self,
+        inits: &Inits,
+        ended: bool,
+        is_silent: bool,
+        now: Instant,
+    ) -> bool {
         let mut has_changed = false;
         for slot in &mut self.slots {
             has_changed |= slot.settle(inits, now);
         }
         let end = self.announced.filter(|_| ended).max(self.held_next());
-        for number in self.first..end.unwrap_or(0) {
+        for number in self.first..end.unwrap_or(0).min(self.fetched_next(is_silent)) {
             self.slot_mut(number)
                 .into_iter()
                 .for_each(|slot| slot.block(now));
@@ -238,41 +260,43 @@ impl TrackWindow {
         self.slots().map(|slot| self.duration_ms(slot)).sum()
     }
 
-    /// Returns the missing data, each with its rank. The oldest segment expires first, but a
-    /// joining relay needs the newest ones to start.
-    pub(super) fn wants<'a>(&'a self, inits: &'a Inits) -> impl Iterator<Item = (u64, Want)> {
-        let live = self
-            .published_next()
-            .unwrap_or(self.next().saturating_sub(1))
-            .max(self.start_of(BACKLOG_MS_MIN, self.next()));
-        (self.first..)
-            .zip(&self.slots)
-            .flat_map(move |(number, slot)| {
-                let (due, is_live) = (slot.due, number >= live);
-                let want = move |target| Want {
-                    target,
-                    due,
-                    is_live,
-                };
-                let age = self.next() - number;
-                // Behind a long backlog, the newest segments start the time limit for its gaps.
-                let is_edge = age <= 2 && number >= live + LISTED_MIN;
-                let rank = if self.published.is_some() && !is_edge {
-                    u64::MAX - age
-                } else {
-                    age
-                };
-                slot.targets(inits).map(move |target| (rank, want(target)))
-            })
+    /// Returns the missing data that the node will not deliver, each with its age in segments.
+    pub(super) fn wants<'a>(
+        &'a self,
+        inits: &'a Inits,
+        is_silent: bool,
+    ) -> impl Iterator<Item = (u64, Want)> {
+        let slots = (self.first..self.fetched_next(is_silent)).zip(&self.slots);
+        slots.flat_map(move |(number, slot)| {
+            let want = move |target| (self.next() - number, self.want(number, slot, target));
+            slot.targets(inits).map(want)
+        })
     }
 
-    /// Returns the slots without a description: when each is due, and the length of a list that
-    /// includes it. A joining relay wants the whole list.
-    pub(super) fn unknown(&self) -> impl Iterator<Item = (Instant, Option<u64>)> {
-        let slots = (self.first..).zip(&self.slots);
+    /// Returns a list for each such slot without a description. A joining relay wants all of it.
+    pub(super) fn unknown(&self, is_silent: bool) -> impl Iterator<Item = Want> {
+        let slots = (self.first..self.fetched_next(is_silent)).zip(&self.slots);
         let unknown = slots.filter(|(_, slot)| slot.info().is_none());
-        let length = |number| self.published.as_ref().map(|_| self.next() - number);
-        unknown.map(move |(number, slot)| (slot.due, length(number)))
+        unknown.map(|(number, slot)| {
+            let length = self
+                .published
+                .is_some()
+                .then(|| self.next() - number + LIST_MARGIN);
+            self.want(number, slot, Target::Older(length))
+        })
+    }
+
+    fn want(&self, number: u64, slot: &Slot, target: Target) -> Want {
+        Want {
+            target,
+            due: slot.due,
+            is_passed: number < self.passed,
+        }
+    }
+
+    /// Returns the number from which segments are left to the node.
+    fn fetched_next(&self, is_silent: bool) -> u64 {
+        if is_silent { self.next() } else { self.passed }
     }
 
     /// Returns the first number of the playlist, once a joining relay should offer it.

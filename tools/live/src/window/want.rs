@@ -11,7 +11,7 @@ use crate::segment::{Init, Segment, Track};
 pub(crate) enum Target {
     Segment(Segment),
     Init(Arc<Track>, Init),
-    /// The newest descriptions, because a segment is overdue.
+    /// The newest descriptions, because the node delivers none.
     Newest,
     /// The descriptions of segments that are known only by number: this many of the newest per
     /// track, or all.
@@ -24,6 +24,6 @@ pub(crate) struct Want {
     pub target: Target,
     /// A change of this time means a new need, which ends any backoff.
     pub due: Instant,
-    /// Whether viewers at the live edge wait for the target.
-    pub is_live: bool,
+    /// Whether the stream has passed the target. Otherwise, the node is only silent.
+    pub is_passed: bool,
 }

@@ -24,8 +24,8 @@ use crate::{
 
 const RELAYS: usize = 7;
 
-/// Segments to play after each failure: more than the 6 s after which a relay marks a gap.
-const SEGMENTS_AFTER: u64 = 8;
+/// Segments to play after each failure: more than the 8 s for which a relay waits for its node.
+const SEGMENTS_AFTER: u64 = 10;
 
 /// Segments of one second in the default window of five minutes.
 const WINDOW_SEGMENTS: usize = 300;

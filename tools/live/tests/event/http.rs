@@ -62,8 +62,8 @@ pub(crate) async fn offers(url: &str, count: usize) -> Vec<Listed> {
     .await
 }
 
-/// Waits until each relay receives a segment through the tree. Repairs over HTTP would otherwise
-/// hide a broken tree from every test.
+/// Waits until each relay receives a segment from its node. Repairs over HTTP would otherwise
+/// hide a broken overlay from every test.
 pub(crate) async fn receive_frames(urls: &[&str]) {
     let received = async |url: &str| {
         let status = get(&format!("{url}/status.json")).await?;

@@ -22,6 +22,7 @@ impl Driver {
                 relays: (0..relays).map(|index| index.to_string()).collect(),
                 is_resolved: true,
                 source: vec!["source".to_owned()],
+                are_relays_fed: false,
             },
             wants: Vec::new(),
             start: Instant::now(),
@@ -29,12 +30,12 @@ impl Driver {
         }
     }
 
-    fn want(&mut self, number: u64, is_live: bool) {
+    fn want(&mut self, number: u64, is_passed: bool) {
         let (target, due) = (Target::Segment(sign(info(number, b"x"))), self.now());
         self.wants.push(Want {
             target,
             due,
-            is_live,
+            is_passed,
         });
     }
 
@@ -73,81 +74,110 @@ fn servers(asked: &[(u64, String)]) -> Vec<&str> {
     asked.iter().map(|(_, server)| server.as_str()).collect()
 }
 
+/// A reply from servers of which only `holder` has the target.
+fn only(holder: &str) -> impl Fn(&str) -> FetchOutcome {
+    move |server| {
+        if server == holder {
+            FetchOutcome::Useful
+        } else {
+            FetchOutcome::Absent
+        }
+    }
+}
+
 #[test]
-fn retries_double_from_half_a_second_to_30_s() {
+fn retries_double_from_half_a_second_to_8_s() {
     let mut repairs = Driver::new(1, 0);
     repairs.want(1, true);
-    let asked = repairs.run(100_000, |_| FetchOutcome::Absent);
-    let pauses: Vec<_> = asked.windows(2).map(|it| it[1].0 - it[0].0 - 10).collect();
-    assert_eq!(
-        pauses,
-        [500, 1_000, 2_000, 4_000, 8_000, 16_000, 30_000, 30_000]
-    );
+
+    let asked = repairs.run(30_000, |_| FetchOutcome::Absent);
+
+    let pauses = asked.windows(2).map(|pair| pair[1].0 - pair[0].0 - 10);
+    assert!(pauses.eq([500, 1_000, 2_000, 4_000, 8_000, 8_000]));
     repairs.schedule.retry_now();
     assert_eq!(repairs.poll().len(), 1);
 }
 
 #[test]
-fn relays_reach_the_source_at_different_times_and_follow_its_referral() {
-    let mut times = std::collections::BTreeSet::new();
-    for seed in 0..8 {
-        let mut repairs = Driver::new(seed, 10);
-        repairs.want(1, true);
-        let asked = repairs.run(1_000, |server| match server {
-            "source" => FetchOutcome::Busy(Some("lucky".to_owned())),
-            "lucky" => FetchOutcome::Useful,
-            _ => FetchOutcome::Absent,
-        });
-        assert_eq!(
-            servers(&asked)[RELAYS_PER_ROUND_LIVE..],
-            ["source", "lucky"]
-        );
-        times.insert(asked[RELAYS_PER_ROUND_LIVE].0);
-    }
-    assert!(times.len() >= 5, "{times:?}");
+fn asks_relays_then_the_source_then_its_referral() {
+    let mut repairs = Driver::new(1, 10);
+    repairs.want(1, true);
+
+    let asked = repairs.run(1_000, |server| match server {
+        "source" => FetchOutcome::Busy(Some("lucky".to_owned())),
+        "lucky" => FetchOutcome::Useful,
+        _ => FetchOutcome::Absent,
+    });
+
+    assert_eq!(servers(&asked)[RELAYS_PER_ROUND..], ["source", "lucky"]);
 }
 
 #[test]
-fn old_segments_come_from_the_source_only_if_no_relay_has_them() {
+fn window_comes_from_the_source_only_if_relays_lack_it() {
     let mut repairs = Driver::new(1, 0);
     repairs.servers.is_resolved = false;
-    (0..20).for_each(|number| repairs.want(number, false));
+    (0..20).for_each(|number| repairs.want(number, true));
     assert_eq!(repairs.run(1_000, |_| FetchOutcome::Useful), []);
-    repairs.servers = Driver::new(1, 8).servers;
-    let only = |name| {
-        move |it: &str| {
-            if it == name {
-                FetchOutcome::Useful
-            } else {
-                FetchOutcome::Absent
-            }
-        }
-    };
-    assert!(!servers(&repairs.run(1_000, only("7"))).contains(&"source"));
+
+    repairs.servers = Driver::new(1, 3).servers;
+    assert!(!servers(&repairs.run(1_000, only("2"))).contains(&"source"));
     assert_eq!(repairs.wants, []);
-    repairs.want(20, false);
+
+    repairs.want(20, true);
     assert_eq!(
-        servers(&repairs.run(1_000, only("source")))[8..],
+        servers(&repairs.run(1_000, only("source")))[3..],
         ["source"]
     );
 }
 
 #[test]
-fn backfill_is_spread_and_leaves_room_for_the_live_edge() {
-    let mut repairs = Driver::new(1, 3);
-    (0..20).for_each(|number| repairs.want(number, false));
-    let mut asked: Vec<_> = repairs.poll().into_iter().map(|it| it.server).collect();
-    asked.sort();
-    assert_eq!(asked, ["0", "0", "1", "1", "2", "2"]);
-    repairs.want(20, true);
-    assert!(matches!(&repairs.poll()[..], [request] if request.is_live));
+fn shed_relay_asks_the_source_only_for_passed_segments() {
+    let mut repairs = Driver::new(1, 2);
+    repairs.servers.are_relays_fed = true;
+    repairs.want(1, false);
+    repairs.want(2, true);
+
+    repairs.run(10_000, only("source"));
+    assert!(matches!(&repairs.wants[..], [want] if !want.is_passed));
+
+    repairs.servers.are_relays_fed = false;
+    repairs.run(10_000, only("source"));
+    assert_eq!(repairs.wants, []);
 }
 
 #[test]
-fn refusing_source_gets_one_request_for_old_segments_per_second() {
+fn runs_four_downloads_and_one_at_the_source() {
+    for (relays, expected) in [(3, ROUNDS_MAX), (0, 1)] {
+        let mut repairs = Driver::new(1, relays);
+        (0..20).for_each(|number| repairs.want(number, true));
+
+        let targets = repairs.poll().into_iter().map(|request| request.target);
+
+        let first = repairs.wants[..expected].iter();
+        assert!(targets.eq(first.map(|want| want.target.clone())));
+        assert_eq!(repairs.poll(), []);
+    }
+}
+
+#[test]
+fn refusing_source_gets_five_requests_per_second() {
     let mut repairs = Driver::new(1, 0);
-    (0..100).for_each(|number| repairs.want(number, false));
-    assert_eq!(repairs.run(5_000, |_| FetchOutcome::Busy(None)).len(), 5);
+    (0..100).for_each(|number| repairs.want(number, true));
+    assert_eq!(repairs.run(5_000, |_| FetchOutcome::Busy(None)).len(), 25);
+}
+
+#[test]
+fn failed_way_to_the_source_gives_way_to_the_other() {
+    let mut repairs = Driver::new(1, 0);
+    repairs.servers.source.push("tunnel".to_owned());
+    (0..2).for_each(|number| repairs.want(number, true));
+
+    let asked = repairs.run(1_000, |server| match server {
+        "source" => FetchOutcome::TimedOut,
+        _ => FetchOutcome::Useful,
+    });
+
+    assert_eq!(servers(&asked), ["source", "tunnel", "tunnel"]);
 }
 
 #[test]
@@ -168,25 +198,27 @@ fn hung_relay_is_avoided_for_a_while() {
             .filter(|it| **it == "0")
             .count();
     }
-    assert_eq!((hangs, repairs.wants.len()), (4, 0));
+    assert_eq!((hangs, repairs.wants.len()), (2, 0));
 }
 
 #[test]
-fn overdue_list_alternates_and_then_spares_the_source() {
+fn polls_the_source_only_if_a_relay_has_no_news() {
     let mut repairs = Driver::new(1, 1);
-    repairs.wants.push(Want {
+    let want = Want {
         target: Target::Newest,
         due: repairs.now(),
-        is_live: true,
-    });
+        is_passed: false,
+    };
+    repairs.wants.push(want);
+
     let asked = repairs.run(2_000, |_| FetchOutcome::Absent);
-    assert_eq!(
-        servers(&asked),
-        ["0", "source", "0", "source", "0", "source"]
-    );
-    let asked = repairs.run(16_000, |_| FetchOutcome::Absent);
-    assert_eq!(
-        servers(&asked).iter().filter(|it| **it == "source").count(),
-        2
-    );
+    assert_eq!(servers(&asked), ["0", "source", "0", "source"]);
+
+    repairs.ms += 1_000;
+    let request = repairs.poll().remove(0);
+    let now = repairs.now();
+    repairs
+        .schedule
+        .handle_outcome(&request, FetchOutcome::Useful, now);
+    assert_eq!(repairs.run(1_000, |_| FetchOutcome::Absent), []);
 }

@@ -59,7 +59,7 @@ fn one_lost_segment_does_not_shorten_the_window() {
 
 #[test]
 fn only_a_recording_relay_keeps_fetching_unlisted_segments() {
-    for (is_recording, expected) in [(false, vec![]), (true, vec![0, 1, 2])] {
+    for (is_recording, expected) in [(false, vec![]), (true, vec![2, 1, 0])] {
         let (mut relay, sent) = late(300, 4);
         relay.window.config.is_recording = is_recording;
         relay.fetch(&sent[3]);

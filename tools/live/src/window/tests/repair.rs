@@ -1,14 +1,14 @@
-//! Incomplete, overdue and missing segments.
+//! Incomplete and missing segments, and a silent node.
 
 use super::*;
 
 #[test]
-fn lost_frame_is_fetched_after_700_ms() {
+fn segment_is_fetched_700_ms_after_the_stream_passes_it() {
     let (mut relay, sent) = (Relay::live(), segment(1));
     relay.frames(&sent.chunks()[..1]);
     relay.wait(300);
     relay.frames(&sent.chunks()[2..]);
-    relay.wait(399);
+    relay.wait(699);
     assert_eq!(relay.due(), []);
     relay.wait(1);
     assert_eq!(relay.due_numbers(), [1]);
@@ -19,16 +19,32 @@ fn lost_frame_is_fetched_after_700_ms() {
 }
 
 #[test]
-fn steady_frames_on_a_slow_line_are_not_fetched() {
+fn nothing_is_fetched_while_the_node_waits_for_a_piece() {
     let mut relay = Relay::live();
-    for (number, interval_ms) in [(1, 600), (2, 650), (3, 900), (4, 1_200)] {
-        for chunk in segment(number).chunks() {
-            relay.wait(interval_ms);
-            assert_eq!(relay.due_numbers(), [0; 0], "segment {number}");
-            relay.frames(&[chunk]);
+    relay.frames(&segment(1).chunks()[..1]);
+    relay.list(&[segment(3)]);
+    relay.wait(7_999);
+    assert_eq!(relay.due(), []);
+
+    (1..4).for_each(|number| relay.receive(&segment(number)));
+    assert_eq!(relay.listed(), [0, 1, 2, 3]);
+}
+
+#[test]
+fn announcement_or_refresh_passes_an_incomplete_segment() {
+    for is_announced in [true, false] {
+        let mut relay = Relay::live();
+        relay.frames(&segment(1).chunks()[..1]);
+
+        if is_announced {
+            relay.announce(0, 2, false);
+        } else {
+            relay.window.pass_all(relay.now);
         }
+
+        relay.wait(700);
+        assert_eq!(relay.due_numbers(), [1]);
     }
-    assert_eq!(relay.snapshot.counts.segments.received, 5);
 }
 
 #[test]
@@ -50,33 +66,41 @@ fn forged_frames_do_not_block_the_real_ones() {
     }
     let mut relay = Relay::live();
     relay.frames(&forged);
+    relay.wait(700);
     assert_eq!((relay.listed(), relay.due_numbers()), (vec![0], vec![1]));
     assert_eq!(relay.snapshot.counts.rejected, 1);
 }
 
 #[test]
-fn overdue_segments_are_polled_without_drift() {
-    let mut relay = Relay::live();
-    relay.wait(2_699);
-    assert_eq!(relay.due(), []);
-    relay.wait(1);
-    for number in 1..4 {
+fn fetches_the_stream_while_the_node_is_silent_or_down() {
+    for is_down in [true, false] {
+        let mut relay = Relay::live();
+        if is_down {
+            relay.window.handle_node_down(relay.now);
+        } else {
+            relay.wait(8_000);
+        }
         assert_eq!(relay.due(), [Target::Newest]);
-        relay.list(&[segment(number)]);
-        assert_eq!(relay.due_numbers(), [number]);
-        relay.fetch(&segment(number));
-        relay.wait(2_000);
+
+        relay.list(&[segment(1), segment(2)]);
+        assert_eq!(relay.due_numbers(), [2, 1]);
+        let wants = relay.window.wants(relay.now);
+        assert!(!wants.iter().any(|want| want.is_passed));
+
+        relay.frames(&segment(1).chunks()[..1]);
+        assert_eq!(relay.due(), []);
     }
 }
 
 #[test]
-fn playlist_waits_6_s_and_never_revises_a_gap() {
+fn playlist_waits_8_s_and_never_revises_a_gap() {
     let mut relay = Relay::live();
+    relay.wait(6_000);
     relay.receive(&segment(2));
     relay.wait(700);
-    assert_eq!(relay.due(), [Target::Older(Some(4))]);
+    assert_eq!(relay.due(), [Target::Older(Some(10))]);
     relay.fail_all();
-    relay.wait(5_299);
+    relay.wait(7_299);
     assert_eq!(relay.listed(), [0]);
     relay.wait(1);
     assert_eq!(relay.listed(), vec![0, -1, 2]);
@@ -101,7 +125,7 @@ fn failures_during_an_outage_cause_no_gap() {
     relay.receive(&segment(3));
     relay.list(&[segment(2)]);
     relay.wait(7_000);
-    assert_eq!((relay.listed(), relay.due_numbers()), (vec![0], vec![1, 2]));
+    assert_eq!((relay.listed(), relay.due_numbers()), (vec![0], vec![2, 1]));
 }
 
 #[test]
