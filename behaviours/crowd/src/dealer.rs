@@ -21,8 +21,13 @@ const HANDS_MAX: usize = 14;
 const ECHO_ASSUMED: Duration = Duration::from_millis(600);
 /// A piece is dealt again after one and a half usual echo times, plus this.
 const ECHO_MARGIN: Duration = Duration::from_millis(200);
-/// A partner whose piece had no echo gets no further ones for this long: of a file, of a stream.
-const REST: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
+/// A partner whose piece had no echo gets no further ones for this long.
+const SHORT_REST: Duration = Duration::from_secs(5);
+/// The same in a stream if other pieces had echoes meanwhile, so that the fault is the partner's.
+const LONG_REST: Duration = Duration::from_secs(300);
+/// Without any echo, the source's own line may be down. Repeats then leave this many pieces of the
+/// ration for its return.
+const OUTAGE_SPARE: usize = 3;
 const DEPARTED_MAX: usize = 256;
 /// Differences between echo times below this are noise.
 const ECHO_NOISE: Duration = Duration::from_millis(100);
@@ -48,6 +53,7 @@ pub(crate) struct Dealer {
     /// The end of the rest of former partners, at most [`DEPARTED_MAX`]. Overflow: it is forgotten.
     departed: BTreeMap<NodeId, Time>,
     usual_echo: Duration,
+    echoed_at: Option<Time>,
     last_hand: NodeId,
     dealt_at: Option<Time>,
     /// Whether the last announcement withheld all pieces of a file.
@@ -74,6 +80,14 @@ struct Deal {
     repeats: usize,
 }
 
+/// How much of a partner's rest is left. Less is better.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Rest {
+    Over,
+    Short,
+    Long,
+}
+
 /// The record of one partner as a first receiver.
 #[derive(Debug)]
 struct Hand {
@@ -91,6 +105,7 @@ impl Dealer {
             hands: BTreeMap::new(),
             departed: BTreeMap::new(),
             usual_echo: ECHO_ASSUMED,
+            echoed_at: None,
             last_hand: NodeId([0; 32]),
             dealt_at: None,
             was_dealing: false,
@@ -172,12 +187,12 @@ impl Dealer {
             .collect();
         hands.sort_unstable();
 
-        let Some(&((is_best_resting, _), _)) = hands.first() else {
+        let Some(&((least_rest, _), _)) = hands.first() else {
             // Nobody passes pieces on, so the same members must get them all.
             let members = free.filter(|(_, partner)| partner.standing.is_some());
             return members.map(|(&peer, _)| peer).min_by_key(NodeId::folded);
         };
-        hands.retain(|&((is_resting, _), _)| is_resting == is_best_resting);
+        hands.retain(|&((rest, _), _)| rest == least_rest);
         hands.truncate(HANDS_MAX);
 
         let ((_, median), _) = hands[hands.len() / 2];
@@ -259,7 +274,7 @@ impl Dealer {
         partners: &BTreeMap<NodeId, Partner>,
         bytes_of: impl Fn(u64) -> usize,
     ) -> Vec<u64> {
-        let mut revealed = Vec::new();
+        let (mut revealed, mut silent) = (Vec::new(), Vec::new());
         for number in self.watched.keys().copied().collect::<Vec<_>>() {
             let deal = &self.watched[&number];
             let (peer, took) = (deal.latest, now.since(deal.at));
@@ -268,13 +283,16 @@ impl Dealer {
                     continue;
                 }
                 self.stop_watching(number);
-                self.on_echo(peer, took, partners.contains_key(&peer));
+                self.on_echo(now, peer, took, partners.contains_key(&peer));
             } else if took >= self.patience(bulk) || !partners.contains_key(&peer) {
-                self.on_silence(now, bulk, number, bytes_of(number));
+                silent.push(number);
             } else {
                 continue;
             }
             revealed.extend(bulk.is_file().then_some(number));
+        }
+        for number in silent {
+            self.on_silence(now, bulk, number, bytes_of(number));
         }
 
         let is_due = |_: &u64, published: &mut Time| *published + bulk.hidden() <= now;
@@ -314,7 +332,8 @@ impl Dealer {
         }
     }
 
-    fn on_echo(&mut self, peer: NodeId, took: Duration, is_partner: bool) {
+    fn on_echo(&mut self, now: Time, peer: NodeId, took: Duration, is_partner: bool) {
+        self.echoed_at = Some(now);
         self.usual_echo = (15 * self.usual_echo + took) / 16;
         if is_partner {
             let hand = self.hand(peer);
@@ -328,14 +347,18 @@ impl Dealer {
             return;
         };
         self.usual_echo = (15 * self.usual_echo + now.since(deal.at)) / 16;
+
+        let is_line_up = self.echoed_at > Some(deal.at);
+        let rest = if is_line_up && !bulk.is_file() { LONG_REST } else { SHORT_REST };
         if let Some(hand) = self.hands.get_mut(&deal.latest) {
-            hand.rests_until = now + if bulk.is_file() { REST.0 } else { REST.1 };
+            hand.rests_until = hand.rests_until.max(now + rest);
             hand.window.collapse();
         }
 
         let may_repeat = deal.repeats < REPEATS_MAX && self.hidden.contains_key(&number);
+        let spare = if is_line_up { 0 } else { OUTAGE_SPARE };
         if self.undealt.contains_key(&number)
-            || !(bulk.is_file() || (may_repeat && self.ration.spend(bytes, 0)))
+            || !(bulk.is_file() || (may_repeat && self.ration.spend(bytes, spare)))
         {
             return;
         }
@@ -365,11 +388,17 @@ impl Dealer {
         }
     }
 
-    /// Whether `peer` rests, and its echo time. An untried partner counts as somewhat slow.
-    fn merit(&self, now: Time, peer: NodeId) -> (bool, Duration) {
-        let known = |hand: &Hand| (now < hand.rests_until, hand.echo);
-        let has_left = self.departed.get(&peer).is_some_and(|&until| now < until);
-        let untried = (has_left, self.usual_echo * 5 / 4);
+    /// The rest of `peer`, and its echo time. An untried partner counts as somewhat slow.
+    fn merit(&self, now: Time, peer: NodeId) -> (Rest, Duration) {
+        let rest = |until: Time| match until.since(now) {
+            Duration::ZERO => Rest::Over,
+            left if left <= SHORT_REST => Rest::Short,
+            _ => Rest::Long,
+        };
+
+        let known = |hand: &Hand| (rest(hand.rests_until), hand.echo);
+        let earlier_rest = self.departed.get(&peer).copied().map_or(Rest::Over, rest);
+        let untried = (earlier_rest, self.usual_echo * 5 / 4);
         self.hands.get(&peer).map_or(untried, known)
     }
 

@@ -129,7 +129,7 @@ impl Crowd {
         }
 
         for peer in failed {
-            if !self.is_kept(peer) && !self.standing.is_alone {
+            if !self.is_kept(peer) && self.can_spare_partner() {
                 self.part(now, peer, Avoidance::Failed);
             }
         }

@@ -270,6 +270,12 @@ impl Crowd {
         self.neighbours.contains(&peer) || self.is_source(peer)
     }
 
+    /// Whether a failing partner may be banned. In a small crowd, a short fault of this node's own
+    /// line would otherwise leave it without partners for minutes.
+    pub(super) fn can_spare_partner(&self) -> bool {
+        self.serving_partners().count() > SOUGHT / 2
+    }
+
     pub(super) fn is_source(&self, peer: NodeId) -> bool {
         self.flows.values().any(|flow| flow.source == peer)
     }

@@ -178,6 +178,26 @@ fn partner_without_an_echo_gets_no_further_piece() {
 }
 
 #[test]
+fn outage_of_the_source_does_not_restore_a_slow_partner() {
+    let mut table = Table::new(STREAM, 5);
+    let slow = table.publish(0).unwrap();
+    table.publish(1);
+    table.announce(&table.peers(), 1..2);
+    table.review_after(100);
+    table.review_after(2_000);
+
+    for number in 2..30 {
+        assert_ne!(table.publish(number), Some(slow));
+        table.review_after(1_000);
+    }
+    table.review_after(3_000);
+    table.review_after(6_000);
+
+    let hands = (30..38).filter_map(|number| table.publish(number));
+    assert_eq!(Vec::from_iter(BTreeSet::from_iter(hands)), table.others(slow));
+}
+
+#[test]
 fn piece_is_dealt_again_when_its_receiver_leaves() {
     for bulk in [Bulk::File, STREAM] {
         let mut table = Table::new(bulk, 5);
