@@ -5,7 +5,7 @@
 //! application, every sink that is still joined has all frames at the exit, or the command warns.
 //!
 //! Without `--lines`, a regular file is declared to the node with its length, so that receivers
-//! fetch it from each other at their own pace. Other input is declared once it fills a batch.
+//! fetch it from each other at their own pace. Other input follows the tree.
 
 mod batch;
 pub(super) mod credentials;
@@ -146,7 +146,7 @@ async fn prepare(client: &Client, sender: &mut Sender, input: &mut Outgoing, arg
     match input {
         Outgoing::File(file) => {
             file.has_full_frames = is_complete && client.has_feature(CROWD_FEATURE);
-            sender.begin_file(Some(file.bytes()));
+            sender.begin_file(file.bytes());
         }
         // Nothing slows down a timed source, and batches of short lines would overflow the queues
         // on their way. One call for each line paces them.

@@ -5,7 +5,7 @@
 //! tree carries the acknowledgements, and a [`FileNote`] that tells each child of the file.
 //!
 //! A member without room on disk keeps [`MEMORY_BYTES`], and a source without room waits for the
-//! slowest receiver. A file of unknown length follows the tree like any other stream.
+//! slowest receiver.
 //!
 //! `state` and `disk` keep the files. This file connects them to the ring and the crowd.
 
@@ -58,8 +58,8 @@ const LEAD_BYTES: usize = MEMORY_BYTES / 4 * 3;
 pub struct FileStatus {
     /// Sequence number of its first frame.
     pub first: u64,
-    /// Its length, if the source has stated it.
-    pub bytes: Option<u64>,
+    /// Its declared length.
+    pub bytes: u64,
     /// Payload that has reached this node, in any order.
     pub fetched_bytes: u64,
     /// Whether a new sink would get it. That ends when all receivers have it.
@@ -133,12 +133,12 @@ impl Complete {
 
     pub(crate) fn file_status(&self) -> Option<(FlowId, FileStatus)> {
         let file = self.files.latest.as_ref()?;
-        let is_long = file.bytes.is_some_and(|bytes| bytes > MEMORY_BYTES as u64);
+        let is_long = file.bytes > MEMORY_BYTES as u64;
         let has_begun = file.fetched_bytes > 0 || self.role == Role::Source;
         let status = FileStatus {
             first: file.first,
             bytes: file.bytes,
-            fetched_bytes: file.fetched_bytes.min(file.bytes.unwrap_or(u64::MAX)),
+            fetched_bytes: file.fetched_bytes.min(file.bytes),
             is_open: file.closed.is_none(),
             lacks_room: is_long && has_begun && file.is_kept() && !self.files.has_room(),
         };
@@ -400,7 +400,7 @@ impl Complete {
     }
 
     /// See [`crate::Forward::begin_file`].
-    pub(crate) fn begin_file(&mut self, ctx: &mut Ctx<'_>, bytes: Option<u64>) {
+    pub(crate) fn begin_file(&mut self, ctx: &mut Ctx<'_>, bytes: u64) {
         let first = self.ring.position().filter(|&first| first < SEQ_END);
         let Some(first) = first.filter(|_| self.role == Role::Source && ctx.config.keys.can_sign())
         else {

@@ -29,9 +29,9 @@ const RATE_PRESUMED: u64 = 1_500_000;
 const CONTROL_MAX: usize = 64;
 
 impl Forward {
-    /// Makes the next frames of the local `flow`, up to the end of its stream, a file of `bytes` if
-    /// that is known. It replaces a file that has not ended. No effect on timed flows and groups.
-    pub fn begin_file(&mut self, now: Time, flow: FlowId, bytes: Option<u64>) {
+    /// Makes the next frames of the local `flow`, up to the end of its stream, a file of `bytes`.
+    /// It replaces a file that has not ended. No effect on timed flows and groups.
+    pub fn begin_file(&mut self, now: Time, flow: FlowId, bytes: u64) {
         self.with(now, flow.overlay, |overlay, ctx| {
             overlay.begin_file(ctx, flow, bytes);
         });

@@ -217,7 +217,7 @@ impl OpenOverlay {
     }
 
     /// See [`crate::Forward::begin_file`].
-    pub(crate) fn begin_file(&mut self, ctx: &mut Ctx<'_>, id: FlowId, bytes: Option<u64>) {
+    pub(crate) fn begin_file(&mut self, ctx: &mut Ctx<'_>, id: FlowId, bytes: u64) {
         let at = self
             .own_at(id)
             .filter(|at| usize::from(at.stream) < STREAMS);

@@ -45,7 +45,7 @@ fn started(sinks: impl IntoIterator<Item = usize>) -> Net {
 fn begin(net: &mut Net, frames: u64) {
     let bytes = frames * Config::PAYLOAD_MAX as u64;
     let source = &mut net.nodes[0].forward;
-    source.begin_file(net.now, flow_of(0), Some(bytes));
+    source.begin_file(net.now, flow_of(0), bytes);
     net.drain(0);
 }
 
@@ -105,16 +105,6 @@ fn file_reaches_all_members_mostly_from_each_other() {
     assert!(copies < 2 * LONG, "the source sent {copies} frames");
     assert!((0..6).all(|node| !file(&net, node).is_open));
     assert!(net.ring_bytes_max() < 16 << 20, "{}", net.ring_bytes_max());
-}
-
-#[test]
-fn file_of_unknown_length_reaches_all_members() {
-    let mut net = started(MEMBERS);
-    net.nodes[0].forward.begin_file(net.now, flow_of(0), None);
-    send(&mut net, 0..LONG, LONG);
-    net.run_for(ms(10_000));
-
-    assert_whole_at(&net, MEMBERS, LONG);
 }
 
 #[test]
@@ -331,7 +321,7 @@ fn member_lists_a_file_after_its_last_delivery() {
         net.run_for(ms(20));
         let (status, bytes) = (file(&net, 5), frames * Config::PAYLOAD_MAX as u64);
         assert_eq!(status.first, BOOT | 1);
-        assert_eq!((status.bytes, status.fetched_bytes), (Some(bytes), bytes));
+        assert_eq!((status.bytes, status.fetched_bytes), (bytes, bytes));
     }
 }
 
@@ -357,7 +347,7 @@ fn assert_file_follows_aborted_one(abort: impl FnOnce(&mut Net)) {
     for node in 0..6 {
         let status = file(&net, node);
         assert_eq!(status.first, (BOOT | 1) + aborted);
-        assert_eq!(Some(status.fetched_bytes), status.bytes, "node {node}");
+        assert_eq!(status.fetched_bytes, status.bytes, "node {node}");
         assert!(!status.is_open);
     }
 }

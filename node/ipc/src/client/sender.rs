@@ -4,7 +4,7 @@
 //! the sinks have it. A crash of the node loses accepted frames, so the sender keeps each batch
 //! until it is confirmed. After attaching again, it resends them as possible duplicates.
 //! It also names the last confirmed frame, so that a sink which was left behind sees a gap.
-//! Of a file with a known length, it keeps only the position.
+//! Of a file, it keeps only the position.
 
 mod window;
 
@@ -88,7 +88,7 @@ pub struct Sender {
 /// The file that a sender has begun. Offsets count its payload bytes.
 #[derive(Clone, Copy, Debug, Default)]
 struct SentFile {
-    bytes: Option<u64>,
+    bytes: u64,
     /// Start of the next batch.
     offset: u64,
     /// Batches below this offset were sent before.
@@ -161,7 +161,7 @@ impl Sender {
     /// Starts sending `batch`, and keeps it even after an error. Requires [`Sender::has_room`].
     pub async fn send(&mut self, batch: Batch) -> Result<(), CallError> {
         let mut is_repeated = false;
-        if let Some(file) = self.file.as_mut().filter(|file| file.bytes.is_some()) {
+        if let Some(file) = &mut self.file {
             is_repeated = file.offset < file.offset_max;
             file.offset += batch.bytes as u64;
             file.offset_max = file.offset_max.max(file.offset);
@@ -180,12 +180,12 @@ impl Sender {
             .await
     }
 
-    /// Declares the rest of the stream as a file, which receivers fetch from each other. Only the
-    /// first call counts.
+    /// Declares the rest of the stream as a file of `bytes`, which receivers fetch from each other.
+    /// Only the first call counts.
     ///
-    /// With a length, it must precede all batches, and the sender keeps none of them. The program
-    /// then needs its own loop, with [`Sender::rewind_file`] in place of [`Sender::resend`].
-    pub fn begin_file(&mut self, bytes: Option<u64>) {
+    /// It must precede all batches, and the sender keeps none of them. The program then needs
+    /// its own loop, with [`Sender::rewind_file`] in place of [`Sender::resend`].
+    pub fn begin_file(&mut self, bytes: u64) {
         self.file.get_or_insert(SentFile {
             bytes,
             ..SentFile::default()
@@ -193,9 +193,9 @@ impl Sender {
     }
 
     /// After [`Sender::reattach`], returns the offset from which the program must send the same
-    /// batches of its file again. `None` without a file of known length.
+    /// batches of its file again. `None` without a file.
     pub fn rewind_file(&mut self) -> Option<u64> {
-        let file = self.file.as_mut().filter(|file| file.bytes.is_some())?;
+        let file = self.file.as_mut()?;
         file.offset = file.offset.saturating_sub(self.window.bytes);
         self.window.clear();
         Some(file.offset)
@@ -261,7 +261,7 @@ impl Sender {
 
     /// Sends all unconfirmed batches again. Returns the number of their messages.
     pub async fn resend(&mut self) -> Result<u64, CallError> {
-        if self.file.is_some_and(|file| file.bytes.is_some()) {
+        if self.file.is_some() {
             let msg = "the batches of a file are not kept; call rewind_file, and send them again";
             return Err(Fault::new(Code::BadRequest, msg).into());
         }
@@ -317,8 +317,7 @@ impl Sender {
 
     /// Payload bytes that are confirmed.
     pub fn confirmed_bytes(&self) -> u64 {
-        let file = self.file.filter(|file| file.bytes.is_some());
-        let sent = file.map_or(self.totals.bytes, |file| file.offset);
+        let sent = self.file.map_or(self.totals.bytes, |file| file.offset);
         sent.saturating_sub(self.window.bytes)
     }
 
@@ -392,7 +391,7 @@ impl Sender {
         let params = BeginFile {
             att: self.attached.att,
             flow: (self.flow != 0).then_some(self.flow),
-            bytes: file.bytes.map(|bytes| bytes.saturating_sub(confirmed)),
+            bytes: file.bytes.saturating_sub(confirmed),
         };
         self.client.begin_file(&params).await?;
 

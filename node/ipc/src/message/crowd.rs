@@ -17,9 +17,8 @@ pub struct BeginFile {
     /// The flow, 0 to 15; by default 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flow: Option<u8>,
-    /// The payload of all these frames, if it is known.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub bytes: Option<u64>,
+    /// The payload of all these frames.
+    pub bytes: u64,
 }
 
 /// Result of `crowd.show`.
@@ -42,9 +41,8 @@ pub struct FileLine {
     pub flow: u8,
     /// Sequence number of the first frame.
     pub first: u64,
-    /// The length, if the source has declared one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub bytes: Option<u64>,
+    /// The declared length.
+    pub bytes: u64,
     /// Payload bytes that have reached this node, in any order.
     pub fetched: u64,
     /// Whether a new receiver would still get it. That ends when all receivers have it.
@@ -71,13 +69,13 @@ pub struct PartnerLine {
 bodies!(BeginFile, CrowdView);
 
 impl FileLine {
-    /// An open file of unknown length, of which nothing has arrived.
-    pub const fn new(src: NodeId, flow: u8, first: u64) -> Self {
+    /// An open file of `bytes`, of which nothing has arrived.
+    pub const fn new(src: NodeId, flow: u8, first: u64, bytes: u64) -> Self {
         Self {
             src,
             flow,
             first,
-            bytes: None,
+            bytes,
             fetched: 0,
             open: true,
             lacks_room: false,
@@ -94,5 +92,17 @@ impl PartnerLine {
             received,
             sent,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Raw, message::AppDetach};
+
+    #[test]
+    fn file_without_a_length_is_rejected() {
+        let params = Raw::of(&AppDetach { att: 2 });
+        assert!(params.get::<BeginFile>().is_err());
     }
 }

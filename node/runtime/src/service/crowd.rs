@@ -45,8 +45,8 @@ pub(super) fn partners(data: &Data, overlay: OverlayId) -> Vec<PartnerLine> {
 }
 
 fn file_line(file: &FlowFile) -> FileLine {
-    let mut line = FileLine::new(file.flow.source, file.flow.flow, file.status.first);
-    line.bytes = file.status.bytes;
+    let (first, bytes) = (file.status.first, file.status.bytes);
+    let mut line = FileLine::new(file.flow.source, file.flow.flow, first, bytes);
     line.fetched = file.status.fetched_bytes;
     line.open = file.status.is_open;
     line.lacks_room = file.status.lacks_room;

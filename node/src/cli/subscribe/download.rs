@@ -26,7 +26,7 @@ pub(super) struct FileDownload {
     style: ProgressStyle,
     /// The source of the latest frame. The node may also list files of earlier sources.
     pub(super) source: watch::Sender<Option<NodeId>>,
-    /// The latest file with a length that began within the received frames.
+    /// The latest file that began within the received frames.
     declared: Option<FileLine>,
     /// The length of the file with which the output began.
     first_bytes: Option<u64>,
@@ -60,13 +60,13 @@ impl FileDownload {
             // Pieces arrive in any order, so the node may have much before the first frame.
             let coming = files
                 .iter()
-                .find(|file| counts.frames == 0 && is_arriving(file));
+                .find(|file| counts.frames == 0 && file.fetched < file.bytes);
             let file = self.declared.as_ref().or(coming);
             let done = counts.bytes.max(file.map_or(0, |file| file.fetched));
             if done > 0 {
                 meter.update(TransferSample {
                     done,
-                    total: file.and_then(|file| file.bytes),
+                    total: file.map(|file| file.bytes),
                     sent: None,
                 });
             }
@@ -94,23 +94,19 @@ impl FileDownload {
         self.declared = latest.or(self.declared);
 
         let first = files.find(|file| Some(file.first) == counts.first);
-        self.first_bytes = first.and_then(|file| file.bytes).or(self.first_bytes);
+        self.first_bytes = first.map(|file| file.bytes).or(self.first_bytes);
     }
-}
-
-fn is_arriving(file: &FileLine) -> bool {
-    file.bytes.is_some_and(|bytes| file.fetched < bytes)
 }
 
 fn begins_within(file: &FileLine, counts: &Counts) -> bool {
     let frames = counts.first.zip(counts.latest);
-    file.bytes.is_some() && frames.is_some_and(|(first, last)| (first..=last).contains(&file.first))
+    frames.is_some_and(|(first, last)| (first..=last).contains(&file.first))
 }
 
 /// A source that stops early may still mark an end, and its successor continues its numbers.
 /// Neither leaves a gap.
 fn compare(file: &FileLine, counts: &Counts) -> Result<(), Failure> {
-    let (received, length) = (counts.bytes, file.bytes.unwrap_or_default());
+    let (received, length) = (counts.bytes, file.bytes);
     let message = if counts.first != Some(file.first) {
         "the source broke off and began again, so the output has parts of two transfers".to_owned()
     } else if received != length {
@@ -126,10 +122,8 @@ fn compare(file: &FileLine, counts: &Counts) -> Result<(), Failure> {
 mod tests {
     use super::*;
 
-    fn file(first: u64, bytes: Option<u64>) -> FileLine {
-        let mut file = FileLine::new(NodeId([1; 32]), 0, first);
-        file.bytes = bytes;
-        file
+    fn file(first: u64, bytes: u64) -> FileLine {
+        FileLine::new(NodeId([1; 32]), 0, first, bytes)
     }
 
     /// The frames 10 to 20, with 500 bytes.
@@ -141,20 +135,16 @@ mod tests {
 
     #[test]
     fn only_the_whole_declared_file_succeeds() {
-        assert!(compare(&file(10, Some(500)), &counts()).is_ok());
-        for other in [
-            file(10, Some(501)),
-            file(10, Some(499)),
-            file(15, Some(500)),
-        ] {
+        assert!(compare(&file(10, 500), &counts()).is_ok());
+        for other in [file(10, 501), file(10, 499), file(15, 500)] {
             assert!(compare(&other, &counts()).is_err(), "{other:?}");
         }
     }
 
     #[test]
     fn files_of_other_streams_are_ignored() {
-        assert!(begins_within(&file(10, Some(1)), &counts()));
-        for other in [file(9, Some(1)), file(21, Some(1)), file(15, None)] {
+        assert!(begins_within(&file(10, 1), &counts()));
+        for other in [file(9, 1), file(21, 1)] {
             assert!(!begins_within(&other, &counts()), "{other:?}");
         }
     }

@@ -166,7 +166,7 @@ async fn stream_that_ends_before_its_length_fails_the_receiver() {
     let source = Sender::attach(a.connect("source").await, params, 0);
     let mut source = source.await.unwrap();
 
-    source.begin_file(Some(1_000));
+    source.begin_file(1_000);
     source.send(Batch::of_bytes(b"start", false)).await.unwrap();
     until("the start arrives", async || {
         fs::read(bench.path("copy")).is_ok_and(|copy| copy == b"start")

@@ -16,8 +16,8 @@ pub struct FlowFile {
 }
 
 impl Data {
-    /// Declares the next frames of a local flow as a file, of `bytes` if the length is known.
-    pub fn begin_file(&self, flow: FlowId, bytes: Option<u64>) {
+    /// Declares the next frames of a local flow as a file of `bytes`.
+    pub fn begin_file(&self, flow: FlowId, bytes: u64) {
         self.mutate(|forward, now| forward.begin_file(now, flow, bytes));
     }
 

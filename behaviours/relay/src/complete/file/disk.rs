@@ -38,7 +38,7 @@ impl FlowFiles {
             .all
             .back()
             .filter(|spool| spool.first == file.first);
-        let is_short = file.bytes.max(Some(file.fetched_bytes)) <= Some(UNSPOOLED_BYTES_MAX);
+        let is_short = file.bytes.max(file.fetched_bytes) <= UNSPOOLED_BYTES_MAX;
         is_short || spool.is_some_and(|spool| spool.free.is_some())
     }
 
@@ -47,7 +47,7 @@ impl FlowFiles {
         let Some(file) = self.latest.as_ref().filter(|file| file.is_kept()) else {
             return;
         };
-        let (first, bytes) = (file.first, file.bytes.unwrap_or(0));
+        let (first, bytes) = (file.first, file.bytes);
         let has_had_one = self
             .spools
             .all

@@ -29,7 +29,7 @@ pub(crate) struct FileNote {
     pub(super) floor: u64,
     /// One past the last frame.
     pub(super) end: Option<u64>,
-    pub(super) bytes: Option<u64>,
+    pub(super) bytes: u64,
     pub(super) age: Duration,
     pub(super) closed_for: Option<Duration>,
 }
@@ -52,7 +52,7 @@ impl FileNote {
             first,
             floor,
             end: optional(end),
-            bytes: optional(length),
+            bytes: length,
             age: Duration::from_millis(age),
             closed_for: optional(closed).map(Duration::from_millis),
         })
@@ -65,7 +65,7 @@ impl FileNote {
             self.first,
             self.floor,
             self.end.unwrap_or(u64::MAX),
-            self.bytes.unwrap_or(u64::MAX),
+            self.bytes,
             ms(self.age),
             self.closed_for.map_or(u64::MAX, ms),
         ];
@@ -114,8 +114,8 @@ mod tests {
         flow: 7,
         first: 3,
         floor: 4,
-        end: Some(9),
-        bytes: None,
+        end: None,
+        bytes: 9,
         age: Duration::from_millis(258),
         closed_for: Some(Duration::ZERO),
     };
@@ -123,10 +123,7 @@ mod tests {
     #[test]
     fn note_survives_its_encoding_and_further_bytes() {
         let mut bytes = NOTE.encode();
-        assert_eq!(
-            bytes[32..42],
-            [255, 255, 255, 255, 255, 255, 255, 255, 2, 1]
-        );
+        assert_eq!(bytes[31..42], [255, 9, 0, 0, 0, 0, 0, 0, 0, 2, 1]);
         bytes.push(0);
         assert_eq!(FileNote::decode(&bytes), Some(NOTE));
     }

@@ -156,9 +156,7 @@ impl FlowFiles {
             file.requested = ctx.now;
             // The source has its program until the file closes. A receiver is needed until then,
             // but one that was cancelled early must not go on fetching.
-            let is_nearly_whole = file
-                .bytes
-                .is_some_and(|bytes| file.fetched_bytes >= bytes / 10 * 9);
+            let is_nearly_whole = file.fetched_bytes >= file.bytes / 10 * 9;
             let is_needed = if role == Role::Source {
                 file.closed.is_some()
             } else {
@@ -294,7 +292,7 @@ impl FlowFiles {
 #[derive(Debug)]
 pub(in crate::complete) struct SharedFile {
     pub(super) first: u64,
-    pub(super) bytes: Option<u64>,
+    pub(super) bytes: u64,
     /// One past its last frame, once that is known.
     pub(super) end: Option<u64>,
     /// The source has dropped the frames before this one.
@@ -312,7 +310,7 @@ pub(in crate::complete) struct SharedFile {
 }
 
 impl SharedFile {
-    pub(super) const fn new(now: Time, first: u64, bytes: Option<u64>) -> Self {
+    pub(super) const fn new(now: Time, first: u64, bytes: u64) -> Self {
         Self {
             first,
             bytes,
@@ -327,14 +325,13 @@ impl SharedFile {
         }
     }
 
-    /// A file of unknown length is not kept, so only the tree could tell where a new sink starts.
-    pub(super) fn is_pieces(&self) -> bool {
-        self.bytes.is_some_and(|bytes| bytes >= PIECES_FROM_BYTES)
+    pub(super) const fn is_pieces(&self) -> bool {
+        self.bytes >= PIECES_FROM_BYTES
     }
 
     /// Whether all its frames stay available.
     pub(super) const fn is_kept(&self) -> bool {
-        self.bytes.is_some() && !self.is_retired
+        !self.is_retired
     }
 
     pub(super) fn contains(&self, seq: u64) -> bool {

@@ -97,12 +97,11 @@ fn explain_shedding() -> (String, String) {
     )
 }
 
-fn explain_room(bytes: Option<u64>) -> (String, String) {
-    let size = bytes.map(|bytes| format!(" of {}", about(bytes)));
+fn explain_room(bytes: u64) -> (String, String) {
     (
         format!(
-            "the node has no room for a file{}, so the slowest receiver holds up the others",
-            size.unwrap_or_default()
+            "the node has no room for a file of {}, so the slowest receiver holds up the others",
+            about(bytes)
         ),
         "free some disk space, or: opus-node limit --disk SIZE".to_owned(),
     )
