@@ -7,11 +7,13 @@
 //! A member without room on disk keeps [`MEMORY_BYTES`], and a source without room waits for the
 //! slowest receiver.
 //!
-//! `state` and `disk` keep the files. This file connects them to the ring and the crowd.
+//! `state` and `disk` keep the files, and `start` places new sinks. This file connects them to the
+//! ring and the crowd.
 
 mod disk;
 mod note;
 mod spool;
+mod start;
 mod state;
 
 use std::{ops::Range, time::Duration};
@@ -40,8 +42,8 @@ use crate::{
     },
     peer::PeerIndex,
     policy::Behind,
-    segments::{incarnation, incarnation_start},
-    sink::{LocalSink, start::Since},
+    segments::incarnation,
+    sink::LocalSink,
 };
 
 /// A node requests pieces up to this far beyond its position, as long as its memory allows.
@@ -161,44 +163,6 @@ impl Complete {
             Role::Source => file.closed.is_none(),
             Role::Relay | Role::Former | Role::Origin => !file.is_retired && self.lacks_file(file),
         })
-    }
-
-    /// Lets the sinks that attached before the file's end start with its first frame.
-    pub(super) fn start_file_sinks(&mut self, ctx: &mut Ctx<'_>) {
-        let Some(file) = self.files.latest.as_ref().filter(|file| file.is_kept()) else {
-            return;
-        };
-        let (now, first, began, closed) = (ctx.now, file.first, file.began, file.closed);
-        let is_owed = |since: &Since| closed.is_none_or(|at| since.includes(now, now.since(at)));
-
-        // Pieces displace the frames before them, so a search for those would report a false gap.
-        let may_follow = first > incarnation_start(first) && !file.is_pieces();
-        let mut is_needed = false;
-        for cursor in self
-            .cursors
-            .iter_mut()
-            .filter(|cursor| cursor.seek.is_some())
-        {
-            let Some(since) = cursor.since.filter(is_owed) else {
-                continue;
-            };
-
-            is_needed = true;
-            if may_follow && since.includes(now, now.since(began)) {
-                // It may be owed earlier streams too.
-                cursor
-                    .seek
-                    .iter_mut()
-                    .for_each(|seek| seek.limit_edge(first));
-                cursor.next = Some(cursor.next.map_or(first, |next| next.min(first)));
-            } else {
-                cursor.start_at(first);
-            }
-        }
-
-        if is_needed && self.rewind(ctx, first) {
-            self.sync_crowd(ctx);
-        }
     }
 
     /// Closes the file once all receivers have it.
@@ -493,23 +457,6 @@ impl Complete {
         self.files.is_piece_lost &= Some(seq + 1) > self.ring.position();
         ctx.arm_tick();
         true
-    }
-
-    /// Sets the first position of a flow that no parent will push a frame.
-    fn open_for_file(&mut self, ctx: &mut Ctx<'_>) {
-        let offered = self
-            .upstreams
-            .iter()
-            .find_map(|up| up.start.filter(|_| up.confirmed));
-        let Some(offered) = offered.filter(|_| self.ring.position().is_none()) else {
-            return;
-        };
-
-        let requested = self.requested_start();
-        let requested = requested.filter(|&start| incarnation(start) == incarnation(offered));
-        self.open(offered.min(requested.unwrap_or(offered)));
-        self.queue_tops(ctx);
-        self.queue_digests(ctx);
     }
 
     /// The range of pieces to request; `None` while the disk is behind.
