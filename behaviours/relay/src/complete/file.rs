@@ -68,6 +68,8 @@ pub struct FileStatus {
     pub is_open: bool,
     /// Whether it is too long for the memory, and does not fit the disk.
     pub lacks_room: bool,
+    /// At the source: whether frames were lost on the disk before all receivers had the file.
+    pub is_unreadable: bool,
 }
 
 /// The outcome of an attempt to write a piece.
@@ -143,6 +145,7 @@ impl Complete {
             fetched_bytes: file.fetched_bytes.min(file.bytes),
             is_open: file.closed.is_none(),
             lacks_room: is_long && has_begun && file.is_kept() && !self.files.has_room(),
+            is_unreadable: file.is_unreadable && file.is_kept(),
         };
         Some((self.name.id, status))
     }

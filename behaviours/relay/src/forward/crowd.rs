@@ -43,6 +43,13 @@ impl Forward {
         overlays.flat_map(OpenOverlay::files).collect()
     }
 
+    /// The current file of `flow`.
+    pub fn file(&self, flow: FlowId) -> Option<FileStatus> {
+        let slot = usize::from(*self.slots.get(&flow.overlay)?);
+        let mut files = self.overlays[slot].as_ref()?.files();
+        files.find_map(|(of, status)| (of == flow).then_some(status))
+    }
+
     /// The partners in `overlay`; `None` unless it has carried pieces or is meant to.
     pub fn crowd(&self, overlay: OverlayId) -> Option<CrowdStatus> {
         self.crowd_at(*self.slots.get(&overlay)?).map(Crowd::status)

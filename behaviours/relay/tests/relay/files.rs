@@ -83,6 +83,7 @@ fn file(net: &Net, node: usize) -> FileStatus {
         panic!("node {node} lists {files:?}");
     };
     assert_eq!(flow, flow_of(0));
+    assert_eq!(net.nodes[node].forward.file(flow), Some(status));
     status
 }
 
@@ -199,6 +200,20 @@ fn member_with_a_damaged_disk_fetches_again() {
     assert_whole_at(&net, MEMBERS, LONG);
     let lacking = (0..6).filter(|&node| file(&net, node).lacks_room);
     assert_eq!(lacking.collect::<Vec<_>>(), [1]);
+    assert!((0..6).all(|node| !file(&net, node).is_unreadable));
+}
+
+#[test]
+fn source_with_a_damaged_disk_reports_its_file_as_unreadable() {
+    let mut net = started([0]);
+    net.nodes[0].stuck.push(att(0));
+    publish(&mut net, LONG);
+    net.run_for(ms(10_000));
+    assert!(!file(&net, 0).is_unreadable);
+
+    net.nodes[0].disk.is_damaged = true;
+    net.unstick(0);
+    assert!(file(&net, 0).is_unreadable);
 }
 
 #[test]

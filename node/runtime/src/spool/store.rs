@@ -38,6 +38,8 @@ struct SpoolFile {
     /// End of the last record.
     bytes: u64,
     records: BTreeMap<u64, SpoolRecord>,
+    /// Whether a read has failed. Only the first failure is logged.
+    is_damaged: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +75,7 @@ impl SpoolStore {
                 Some(DiskResult::WriteFailed { spool, seq })
             }
             DiskJob::Read { spool, seq } => {
-                let bytes = self.spools.get_mut(&spool).and_then(|file| file.read(seq));
+                let bytes = self.spools.get_mut(&spool).and_then(|file| file.load(seq));
                 Some(DiskResult::Read { spool, seq, bytes })
             }
             DiskJob::Delete { spool } => {
@@ -106,6 +108,7 @@ impl SpoolStore {
                 file: tempfile::tempfile_in(&self.dir)?,
                 bytes: 0,
                 records: BTreeMap::new(),
+                is_damaged: false,
             }),
         };
         file.write(seq, bytes, growth_max)
@@ -138,13 +141,25 @@ impl SpoolFile {
     }
 
     /// `None`: the record is absent, unreadable or corrupt.
-    fn read(&mut self, seq: u64) -> Option<Bytes> {
-        let record = *self.records.get(&seq)?;
-        let mut bytes = vec![0; record.length];
-        self.file.seek(SeekFrom::Start(record.offset)).ok()?;
-        self.file.read_exact(&mut bytes).ok()?;
+    fn load(&mut self, seq: u64) -> Option<Bytes> {
+        let read = self.read(*self.records.get(&seq)?);
+        if let Err(error) = &read
+            && !std::mem::replace(&mut self.is_damaged, true)
+        {
+            tracing::warn!(%error, "failed to read a piece of a file");
+        }
+        read.ok()
+    }
 
-        (checksum(&bytes) == record.checksum).then(|| bytes.into())
+    fn read(&mut self, record: SpoolRecord) -> io::Result<Bytes> {
+        let mut bytes = vec![0; record.length];
+        self.file.seek(SeekFrom::Start(record.offset))?;
+        self.file.read_exact(&mut bytes)?;
+
+        if checksum(&bytes) != record.checksum {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "wrong checksum"));
+        }
+        Ok(bytes.into())
     }
 }
 

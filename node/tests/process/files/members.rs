@@ -158,6 +158,36 @@ async fn file_that_shrinks_fails_its_publisher() {
     assert_has(&publisher.log(), "its length changed");
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn unreadable_spool_fails_its_publisher() {
+    let (bench, [a, _b]) = network(["a", "b"], LARGE_BYTES).await;
+    let mut receiver = PausedReceiver::start(&bench, "a");
+    // A partner lets the source run ahead of its own receiver.
+    let _partner = PausedReceiver::start(&bench, "b");
+    let mut publisher = spawn(&bench, "publish", &format!("{PUBLISH} --sinks 2"));
+
+    let spool = eventually("the whole file is in an unnamed one", async || {
+        let open = fs::read_dir(format!("/proc/{}/fd", a.pid())).unwrap();
+        open.flatten().map(|entry| entry.path()).find(|path| {
+            let is_spool = |file: fs::Metadata| {
+                std::os::unix::fs::MetadataExt::nlink(&file) == 0 && file.len() > LARGE_BYTES as u64
+            };
+            fs::metadata(path).is_ok_and(is_spool)
+        })
+    });
+    File::create(spool.await).unwrap();
+
+    let mut discarded = tokio::io::sink();
+    let reading = tokio::io::copy(&mut receiver.running.output, &mut discarded);
+    let (status, _) = tokio::join!(publisher.ended(), ends("the output", reading));
+    assert_eq!(status.code(), Some(1));
+    assert_has(&publisher.log(), "failed to read the file back");
+    assert_eq!(receiver.running.exit().await, 1);
+    a.logs("failed to read a piece").await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn stream_that_ends_before_its_length_fails_the_receiver() {
     let (bench, [a]) = network(["a"], 0).await;

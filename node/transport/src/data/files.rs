@@ -55,6 +55,10 @@ impl Data {
         let mut inner = self.lock();
         let now = self.clock.now();
         for result in results {
+            if matches!(result, DiskResult::Read { bytes: None, .. }) {
+                // A waiting flush may fail. It checks once this lock is free.
+                self.progress.notify_waiters();
+            }
             inner.forward.on_disk(now, result);
             self.drain_outputs(&mut inner);
         }

@@ -24,6 +24,12 @@ pub enum SendError {
     /// A payload is over the limit.
     #[error("a payload is larger than 64 KiB")]
     TooLarge,
+    /// The spool has lost a part of the flow's file, so receivers may lack it.
+    #[error(
+        "the node failed to read the file back from its data directory; see `opus-node logs`, \
+         check that disk, and send the file again"
+    )]
+    Unreadable,
 }
 
 /// A batch of frames to send, in order.
@@ -231,15 +237,27 @@ impl Data {
 
     /// Waits until every joined sink has acknowledged the frames of `flow` up to `seq`.
     ///
-    /// Errors: the sender was removed first.
+    /// Errors: the sender was removed first, or its file is unreadable.
     pub async fn wait_until_stable(&self, flow: FlowId, seq: u64) -> Result<(), SendError> {
         loop {
             let progress = self.progress.notified();
-            let stable = self.lock().senders.stable(flow);
-            if stable.ok_or(SendError::NotSource)? >= seq {
+            if self.stable(flow)? >= seq {
                 return Ok(());
             }
             progress.await;
         }
+    }
+
+    fn stable(&self, flow: FlowId) -> Result<u64, SendError> {
+        let inner = self.lock();
+        let stable = inner.senders.stable(flow).ok_or(SendError::NotSource)?;
+        if inner
+            .forward
+            .file(flow)
+            .is_some_and(|file| file.is_unreadable)
+        {
+            return Err(SendError::Unreadable);
+        }
+        Ok(stable)
     }
 }

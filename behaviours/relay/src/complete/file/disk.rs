@@ -141,6 +141,10 @@ impl FlowFiles {
         }
 
         self.spools.end_writing();
+        if let Some(file) = &mut self.latest {
+            file.is_unreadable |=
+                role == Role::Source && file.closed.is_none() && file.contains(seq);
+        }
         if role == Role::Source || Some(seq) < ring.current_first() {
             ring.drop_before(seq + 1);
         } else {

@@ -304,6 +304,8 @@ pub(in crate::complete) struct SharedFile {
     pub(super) requested: Time,
     /// Whether later frames have displaced it, or its time has run out.
     pub(super) is_retired: bool,
+    /// See [`super::FileStatus::is_unreadable`].
+    pub(super) is_unreadable: bool,
     pub(super) fetched_bytes: u64,
     /// The position at the last tick, and since when it has not moved.
     pub(super) progress: (u64, Time),
@@ -320,6 +322,7 @@ impl SharedFile {
             closed: None,
             requested: now,
             is_retired: false,
+            is_unreadable: false,
             fetched_bytes: 0,
             progress: (0, now),
         }

@@ -220,5 +220,6 @@ fn send_fault(error: SendError) -> Fault {
         SendError::NotSource => Fault::new(Code::Unavailable, error.to_string()),
         SendError::Unlisted => Fault::new(Code::Busy, error.to_string()).retry_ms(10_000),
         SendError::TooLarge => Fault::new(Code::TooLarge, error.to_string()),
+        SendError::Unreadable => Fault::new(Code::Internal, error.to_string()),
     }
 }
