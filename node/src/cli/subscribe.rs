@@ -108,7 +108,7 @@ pub(super) fn subscribe(
         let shares_terminal = args.out.is_none() && io::stdout().is_terminal();
         let style = ProgressStyle::detect(output.is_json() || shares_terminal);
         let mut download = FileDownload::new(client.clone(), receiver.app(), args.flow, style);
-        let stopped_by = receive(
+        let mut stopped_by = receive(
             &client,
             &mut receiver,
             &writer,
@@ -120,8 +120,12 @@ pub(super) fn subscribe(
 
         // The node forgets a file some time after its end, and the sync of a large one is slow.
         let mut verified = Ok(());
-        if args.needs_whole_stream() && receiver.counts().ended && receiver.counts().gaps == 0 {
-            verified = download.verify(receiver.counts()).await;
+        let may_be_file = args.needs_whole_stream() && receiver.is_complete();
+        if may_be_file && receiver.counts().ended && receiver.counts().gaps == 0 {
+            tokio::select! {
+                result = download.verify(receiver.counts()) => verified = result,
+                signal = signals.next() => stopped_by = stopped_by.map(|_| Some(signal)),
+            }
         }
 
         let is_stopping = matches!(stopped_by, Ok(Some(_)));

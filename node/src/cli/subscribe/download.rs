@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use opus_core::NodeId;
 use opus_ipc::{
     client::{Client, Counts},
-    message::crowd::FileLine,
+    message::crowd::{CROWD_FEATURE, FileLine},
 };
 use tokio::{sync::watch, time::sleep};
 
@@ -47,11 +47,15 @@ impl FileDownload {
 
     /// Shows the progress until it is dropped.
     #[expect(clippy::infinite_loop, reason = "the result type says so")]
-    pub(super) async fn follow(&mut self, counts: watch::Receiver<Counts>) -> Infallible {
+    pub(super) async fn follow(&mut self, mut counts: watch::Receiver<Counts>) -> Infallible {
         let mut meter = ProgressMeter::new(self.style);
         loop {
+            // The node may forget a file soon after its end, so the first frame ends the pause.
             let is_idle = counts.borrow().frames == 0;
-            sleep(SAMPLE_INTERVAL * if is_idle { IDLE_SAMPLES } else { 1 }).await;
+            tokio::select! {
+                () = sleep(SAMPLE_INTERVAL * if is_idle { IDLE_SAMPLES } else { 1 }) => {}
+                Ok(()) = counts.changed(), if is_idle => {}
+            }
 
             let files = progress::files(&self.client, &self.app, self.flow).await;
             let counts = *counts.borrow();
@@ -73,21 +77,47 @@ impl FileDownload {
         }
     }
 
-    /// Call it at the end of the stream. Errors: the output is not the file that was declared.
+    /// Call it at the end of the stream. It waits for the node as long as the connection lasts.
+    ///
+    /// Errors: the output is not the file that was declared, or the node does not report that file.
     pub(super) async fn verify(&mut self, counts: &Counts) -> Result<(), Failure> {
-        let files = progress::files(&self.client, &self.app, self.flow).await;
-        self.note(&files, counts);
+        if self.client.has_feature(CROWD_FEATURE) && !self.is_whole(counts) {
+            let files = self.final_files().await?;
+            self.note(&files, counts);
+        }
 
-        // After a restart of its node, the source declares the rest as a file of its own.
-        if self.first_bytes == Some(counts.bytes) {
+        if self.is_whole(counts) {
             return Ok(());
         }
         self.declared.map_or(Ok(()), |file| compare(&file, counts))
     }
 
+    /// After a restart of its node, the source declares the rest as a file of its own. So the first
+    /// declaration counts.
+    fn is_whole(&self, counts: &Counts) -> bool {
+        self.first_bytes == Some(counts.bytes)
+    }
+
+    async fn final_files(&self) -> Result<Vec<FileLine>, Failure> {
+        let cause = tokio::select! {
+            biased;
+            // A restarted node has forgotten the file.
+            () = self.client.lost() => "the node has stopped".to_owned(),
+            crowd = self.client.crowd(&self.app) => match crowd {
+                Ok(crowd) => return Ok(crowd.files),
+                Err(error) => error.to_string(),
+            },
+        };
+
+        let message = format!("cannot check the length of the output: {cause}");
+        Err(Failure::failed(message).help("compare it with the original, or send it again"))
+    }
+
     fn note(&mut self, files: &[FileLine], counts: &Counts) {
-        let source = *self.source.borrow();
-        let mut files = files.iter().filter(|file| Some(file.src) == source);
+        let (source, flow) = (*self.source.borrow(), self.flow);
+        let mut files = files
+            .iter()
+            .filter(|file| Some(file.src) == source && file.flow == flow);
 
         let received = files.clone().filter(|file| begins_within(file, counts));
         let latest = received.max_by_key(|file| file.first).copied();

@@ -10,7 +10,8 @@ use opus_ipc::{
     client::{Batch, Sender},
     message::{As, AttachParams},
 };
-use tokio::io::AsyncReadExt;
+use rustix::process::Signal;
+use tokio::{io::AsyncReadExt, time::sleep};
 
 use super::assert_whole;
 use crate::{
@@ -206,6 +207,35 @@ async fn stream_that_ends_before_its_length_fails_the_receiver() {
 
     assert_eq!(receiver.ended().await.code(), Some(1));
     assert_has(&receiver.log(), "the file has 1000 bytes");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "only waits"]
+async fn short_file_fails_also_if_the_node_pauses_or_dies() {
+    for (signal, cause) in [
+        (Signal::CONT, "the file has 1000 bytes"),
+        (Signal::KILL, "cannot check the length"),
+    ] {
+        let (bench, [a]) = network(["a"], 0).await;
+        let params = AttachParams::new("film", As::Source);
+        let source = Sender::attach(a.connect("source").await, params, 0);
+        let mut source = source.await.unwrap();
+        let mut receiver = spawn(&bench, "sink", "--socket a/s subscribe film --out copy");
+        sleep(scaled(Duration::from_secs(2))).await;
+
+        // The whole stream waits in the socket, so the receiver cannot have asked for its length.
+        receiver.signal(Signal::STOP);
+        source.begin_file(1_000);
+        source.send(Batch::of_bytes(b"start", true)).await.unwrap();
+        sleep(scaled(Duration::from_millis(500))).await;
+        a.signal(Signal::STOP);
+        receiver.signal(Signal::CONT);
+        sleep(Duration::from_secs(3)).await;
+
+        a.signal(signal);
+        assert_eq!(receiver.ended().await.code(), Some(1));
+        assert_has(&receiver.log(), cause);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
