@@ -144,7 +144,7 @@ pub use opus_crowd::{CrowdStatus, PartnerCandidate, PartnerStatus};
 
 pub use crate::{
     bulk::{
-        disk::{DiskJob, DiskResult, MemoryDisk},
+        disk::{DiskJob, DiskResult, MemoryDisk, SPOOLED_BYTES_MAX},
         partners::MESSAGE_SEQ as CROWD_MESSAGE_SEQ,
     },
     command::{Command, CrowdCommand, Delivery, Event, FrameResult, Notice},

@@ -72,6 +72,7 @@ mod plan;
 mod prices;
 mod refresh;
 mod request_counts;
+pub mod room;
 pub(crate) mod routes;
 mod shares;
 mod slow_clients;

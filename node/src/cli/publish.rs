@@ -17,6 +17,7 @@ mod report;
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use clap::Args;
+use opus_apps::Spec;
 use opus_config::units;
 use opus_ipc::{
     Code,
@@ -106,12 +107,14 @@ pub(super) async fn publish(
         ..Summary::default()
     };
     if let Some(mut sender) = sender {
-        prepare(&client, &mut sender, &mut input, args).await;
+        let spec = spec_of(&client, &sender.attached().app).await;
+        prepare(&client, &mut sender, &mut input, spec.as_ref(), args);
         summary.sinks = wait_for_sinks(&client, &mut sender, args).await?;
         let started = Instant::now();
         summary.app.clone_from(&sender.attached().app);
         let (files, reports) = watch::channel(Vec::new());
-        let report = SendReport::new(reports, style, input.bytes());
+        let delivery = spec.and_then(|spec| spec.delivery);
+        let report = SendReport::new(reports, style, input.bytes(), delivery);
         tokio::select! {
             sent = send_all(&client, &mut sender, &mut input, report, args) => sent?,
             never = report::poll(&client, &summary.app, &files), if !args.lines => match never {},
@@ -139,8 +142,13 @@ pub(super) async fn publish(
 }
 
 /// Adapts the batches to the application, and declares a file.
-async fn prepare(client: &Client, sender: &mut Sender, input: &mut Outgoing, args: &PublishArgs) {
-    let spec = spec_of(client, &sender.attached().app).await;
+fn prepare(
+    client: &Client,
+    sender: &mut Sender,
+    input: &mut Outgoing,
+    spec: Option<&Spec>,
+    args: &PublishArgs,
+) {
     let is_complete = spec.is_some_and(|spec| spec.class() == Class::Complete);
 
     match input {

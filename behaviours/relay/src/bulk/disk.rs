@@ -6,6 +6,9 @@ use bytes::Bytes;
 
 use crate::flow::FlowRef;
 
+/// The longest spooled file. The headers of its frames take 40 MB of memory.
+pub const SPOOLED_BYTES_MAX: u64 = 16 << 30;
+
 /// Work for the driver's disk. Jobs take effect in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskJob {

@@ -2,11 +2,12 @@
 
 use std::convert::Infallible;
 
-use opus_config::units::about;
+use opus_apps::Delivery;
 use opus_ipc::{
     client::{Client, Sender},
     message::crowd::FileLine,
 };
+use opus_runtime::service::room::explain_room;
 use tokio::{sync::watch, time::sleep};
 
 use crate::cli::{
@@ -20,6 +21,7 @@ pub(super) struct SendReport {
     files: watch::Receiver<Vec<FileLine>>,
     meter: ProgressMeter,
     total: Option<u64>,
+    delivery: Option<Delivery>,
     has_warned: bool,
 }
 
@@ -42,11 +44,13 @@ impl SendReport {
         files: watch::Receiver<Vec<FileLine>>,
         style: ProgressStyle,
         total: Option<u64>,
+        delivery: Option<Delivery>,
     ) -> Self {
         Self {
             files,
             meter: ProgressMeter::new(style),
             total,
+            delivery,
             has_warned: false,
         }
     }
@@ -69,12 +73,8 @@ impl SendReport {
         if let Some(file) = file {
             sender.confirm_file(&file);
             if file.lacks_room && !std::mem::replace(&mut self.has_warned, true) {
-                let size = self.total.map(|bytes| format!(" of {}", about(bytes)));
-                warn(&format!(
-                    "the node has no room for this file{}, so the slowest receiver holds up the \
-                     others; free some disk space, or: opus-node limit --disk SIZE",
-                    size.unwrap_or_default()
-                ));
+                let (cause, fix) = explain_room(file.bytes, self.delivery);
+                warn(&format!("{cause}; {fix}"));
             }
         }
 

@@ -139,6 +139,25 @@ async fn source_without_room_warns_once_and_still_delivers() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
+async fn warning_on_room_follows_the_spec_and_the_length() {
+    let (bench, [a]) = network(["a"], 0).await;
+    let spec = format!("{COMPLETE}[delivery]\nbehind = \"skip\"\n");
+    bench.deploy("a", "huge", "multicast", &spec).await;
+    let sparse = File::create(bench.path("sent")).unwrap();
+    sparse.set_len(17 << 30).unwrap();
+
+    let mut publisher = spawn(&bench, "publish", "--socket a/s publish huge --file sent");
+    let warning = publisher.logs("no room").await;
+    let mut checks = a.doctor().await.into_iter();
+    let check = checks.find(|check| check.name == "delivery").unwrap();
+    for text in [warning, check.cause.unwrap() + &check.fix.unwrap()] {
+        assert_has(&text, "slow and late receivers miss parts of it");
+        assert_has(&text, "split the file");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn file_that_shrinks_fails_its_publisher() {
     let (bench, _nodes) = network(["a", "b"], 2 * LARGE_BYTES).await;
     // Without room, the publisher cannot have read the file before it shrinks.

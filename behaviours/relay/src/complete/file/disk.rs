@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{spool::Spool, state::FlowFiles};
 use crate::{
-    bulk::disk::{DiskJob, DiskResult},
+    bulk::disk::{DiskJob, DiskResult, SPOOLED_BYTES_MAX},
     complete::{
         Role,
         ring::{Ring, Storage},
@@ -18,8 +18,6 @@ use crate::{
 
 /// A file of up to this length stays in memory.
 const UNSPOOLED_BYTES_MAX: u64 = 8 << 20;
-/// The longest spooled file. The headers of its frames take 40 MB of memory.
-const SPOOLED_BYTES_MAX: u64 = 16 << 30;
 /// Written frames that stay in memory: 8 MiB.
 const CACHED_MAX: usize = 128;
 /// Maximum reads in progress. Overflow: the reader asks again when one has ended.

@@ -1,7 +1,7 @@
 //! The `doctor` checks `uplink` and `delivery`: whether the line and the trees carry what they
 //! must.
 
-use opus_config::units::{about, about_rate};
+use opus_config::units::about_rate;
 use opus_core::OverlayId;
 use opus_ipc::message::Check;
 use opus_site::Obstacle;
@@ -10,7 +10,10 @@ use opus_swarm::{meter::Direction, peer_id};
 use super::{overlays, paths};
 use crate::{
     runtime::Core,
-    service::checks::{bad, good},
+    service::{
+        checks::{bad, good},
+        room::explain_room,
+    },
 };
 
 /// Maximum number of applications that a check names.
@@ -66,7 +69,11 @@ pub(super) fn delivery(core: &Core) -> Check {
     let transfers = core.data().files().into_iter();
     let oversized = transfers
         .filter(|file| file.stable.is_some() && file.status.is_open && file.status.lacks_room)
-        .map(|file| (file.flow.overlay, explain_room(file.status.bytes)));
+        .map(|file| {
+            let overlay = file.flow.overlay;
+            let delivery = site.spec(overlay).and_then(|spec| spec.delivery);
+            (overlay, explain_room(file.status.bytes, delivery))
+        });
 
     let findings = detached.chain(left_out).chain(missing).chain(sources);
     let findings = findings.chain(oversized).take(APPS_MAX);
@@ -94,16 +101,6 @@ fn explain_shedding() -> (String, String) {
         "raise `opus-node limit --up` at the members, attach a program on a node with a fast \
          uplink, or send less"
             .to_owned(),
-    )
-}
-
-fn explain_room(bytes: u64) -> (String, String) {
-    (
-        format!(
-            "the node has no room for a file of {}, so the slowest receiver holds up the others",
-            about(bytes)
-        ),
-        "free some disk space, or: opus-node limit --disk SIZE".to_owned(),
     )
 }
 
