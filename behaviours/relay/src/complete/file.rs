@@ -23,7 +23,7 @@ use opus_core::Time;
 
 pub(crate) use self::note::FileNote;
 pub(super) use self::state::{FlowFiles, SLOTS_MAX};
-use self::state::{MEMORY_BYTES, SharedFile, depends_on_this};
+use self::state::{MEMORY_BYTES, SendTime, SharedFile, depends_on_this};
 use super::{
     Complete, Role,
     ring::{Inserted, RingEntry, Storage},
@@ -113,6 +113,9 @@ impl Complete {
         if is_new {
             let mut file = SharedFile::new(now, note.first, note.bytes);
             file.began = before(now, note.age);
+            file.previous = note
+                .previous_age
+                .map(|earlier| SendTime { at: now, earlier });
             self.replace_file(ctx, file);
         }
 
@@ -374,7 +377,9 @@ impl Complete {
             return;
         };
 
-        self.replace_file(ctx, SharedFile::new(ctx.now, first, bytes));
+        let (mut file, earlier) = (SharedFile::new(ctx.now, first, bytes), Duration::ZERO);
+        file.previous = self.window.last_sent.map(|at| SendTime { at, earlier });
+        self.replace_file(ctx, file);
         self.files.reserve_spool(&mut self.ring, ctx);
         self.queue_tops(ctx);
     }
@@ -530,8 +535,9 @@ impl Complete {
     fn replace_file(&mut self, ctx: &mut Ctx<'_>, file: SharedFile) {
         self.files.latest = Some(Box::new(file));
         self.files.spools.end_writing();
-        self.evict_stable(ctx);
+        // First, because the eviction may open the flow, at the start that its sinks request.
         self.start_file_sinks(ctx);
+        self.evict_stable(ctx);
         ctx.arm_tick();
     }
 

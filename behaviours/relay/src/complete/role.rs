@@ -84,6 +84,7 @@ impl Complete {
         if self.ring.frames() == 0 {
             self.window.started = ctx.now;
         }
+        self.window.last_sent = Some(ctx.now);
         let ms = ms_since(self.window.started, ctx.now);
         let is_pieces = self.files.sends_pieces(self.role);
         let tagged = if is_pieces { 0 } else { fit };

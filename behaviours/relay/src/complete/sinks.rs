@@ -241,6 +241,7 @@ impl Complete {
             return false;
         }
 
+        let misses_earlier = self.misses_before_file(ctx, &self.cursors[index], seq);
         let cursor = &mut self.cursors[index];
         if !entry.authentic && !ctx.is_authentic(&entry.frame) {
             self.stats.forged += 1;
@@ -260,7 +261,7 @@ impl Complete {
             self.stats.latency.record(entry.age(ctx.now));
         }
         let is_late = sink.starts.whole && cursor.since.is_some() && is_midstream(&entry.frame);
-        let gap = if std::mem::take(&mut cursor.has_gap) || is_late {
+        let gap = if std::mem::take(&mut cursor.has_gap) || is_late || misses_earlier {
             DELIVERY_GAP
         } else {
             0
@@ -345,7 +346,7 @@ impl Complete {
 
     /// Whether a `cursor` that still searches for its first frame, and finds it at `seq`, has
     /// missed frames of an earlier incarnation.
-    fn misses_predecessor(&self, ctx: &Ctx<'_>, cursor: &Cursor, seq: u64) -> bool {
+    pub(super) fn misses_predecessor(&self, ctx: &Ctx<'_>, cursor: &Cursor, seq: u64) -> bool {
         let (Some(statement), Some(since)) = (self.ends.statement, cursor.since) else {
             return false;
         };

@@ -79,6 +79,8 @@ pub(super) struct SourceWindow {
     pub(super) blocked: bool,
     /// When the first frame was sent that followed an empty ring.
     pub(super) started: Time,
+    /// When the latest frame was sent.
+    pub(super) last_sent: Option<Time>,
     pub(super) opening: Opening,
 }
 

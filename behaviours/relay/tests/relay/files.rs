@@ -3,7 +3,9 @@
 use std::{ops::Range, time::Duration};
 
 use opus_model::Class;
-use opus_relay::{Behind, Command, Config, CrowdCommand, Event, FileStatus, Policy, SendOptions};
+use opus_relay::{
+    Behind, Command, Config, CrowdCommand, Event, FileStatus, Policy, SendOptions, SinkStart,
+};
 
 use crate::net::{
     BOOT, LOSSLESS, Net, OVERLAY, att,
@@ -160,15 +162,75 @@ fn late_node_gets_the_file_from_its_first_frame() {
     send(&mut net, 0..LONG - 1, LONG);
     net.run_for(ms(10_000));
 
-    net.restart(5);
-    net.policy(policy());
-    net.command(5, root(0));
-    net.sink_with_last(5, 0);
-    net.attach(5, 2);
+    let since = net.now;
+    join_late(
+        &mut net,
+        SinkStart {
+            since,
+            ..SinkStart::default()
+        },
+    );
     net.run_for(ms(100));
     send(&mut net, LONG - 1..LONG, LONG);
     net.run_for(ms(20_000));
     assert_whole_at(&net, MEMBERS, LONG);
+}
+
+/// Lets the restarted node 5 join below node 2, with a sink that starts at `start`.
+fn join_late(net: &mut Net, start: SinkStart) {
+    net.restart(5);
+    net.policy(policy());
+    net.command(5, root(0));
+    net.sink_from(5, start);
+    net.attach(5, 2);
+}
+
+/// Sends a stream of two frames, and a second later `sent` frames of a file. Then node 5 joins,
+/// whose sink has attached before that stream or after it. Returns its numbers and gaps.
+fn join_behind_a_stream(is_owed: bool, sent: u64) -> (Vec<u64>, usize) {
+    let mut net = network();
+    net.kill(5);
+    net.start(&TREE, 1..5);
+    net.run_for(ms(3_000));
+    let before = net.now;
+    net.run_for(ms(500));
+    send(&mut net, 0..2, 2);
+    net.run_for(ms(500));
+    let since = if is_owed { before } else { net.now };
+    net.run_for(ms(500));
+
+    begin(&mut net, SHORT);
+    send(&mut net, 2..2 + sent, 2 + SHORT);
+    net.run_for(ms(5_000));
+    join_late(
+        &mut net,
+        SinkStart {
+            since,
+            ..SinkStart::default()
+        },
+    );
+    net.run_for(ms(1_000));
+    send(&mut net, 2 + sent..2 + SHORT, 2 + SHORT);
+    net.run_for(ms(10_000));
+    (net.numbers(5), net.gaps(5))
+}
+
+#[test]
+fn joining_sink_gets_the_kept_stream_before_a_file() {
+    assert_eq!(join_behind_a_stream(true, 4), (range(0..2 + SHORT), 0));
+}
+
+#[test]
+fn joining_sink_sees_a_gap_for_a_displaced_stream() {
+    let file = range(2..2 + SHORT);
+    assert_eq!(join_behind_a_stream(true, SHORT - 1), (file, 1));
+}
+
+#[test]
+fn joining_sink_is_owed_no_stream_before_it_attached() {
+    for sent in [4, SHORT - 1] {
+        assert_eq!(join_behind_a_stream(false, sent), (range(2..2 + SHORT), 0));
+    }
 }
 
 #[test]

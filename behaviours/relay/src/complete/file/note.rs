@@ -1,6 +1,6 @@
 //! The note on a file, which precedes each top for a child that fetches pieces.
 //!
-//! It is an edge frame with the sequence number [`FileNote::SEQ`]. Its payload has seven numbers
+//! It is an edge frame with the sequence number [`FileNote::SEQ`]. Its payload has eight numbers
 //! (u64, little-endian), in the order of the fields; all bits set stands for `None`. Times are in
 //! milliseconds. Further bytes are ignored, for the sake of later releases.
 
@@ -17,7 +17,7 @@ use crate::{
     peer::PeerIndex,
 };
 
-const FIELDS: usize = 7;
+const FIELDS: usize = 8;
 
 /// What a parent knows about a flow's latest file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +32,8 @@ pub(crate) struct FileNote {
     pub(super) bytes: u64,
     pub(super) age: Duration,
     pub(super) closed_for: Option<Duration>,
+    /// The age of the source's last frame before the file.
+    pub(super) previous_age: Option<Duration>,
 }
 
 impl FileNote {
@@ -40,7 +42,7 @@ impl FileNote {
     /// Returns `None` for a short or inconsistent payload.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let bytes = bytes.get(..8 * FIELDS)?;
-        let [flow, first, floor, end, length, age, closed] =
+        let [flow, first, floor, end, length, age, closed, previous] =
             std::array::from_fn(|index| u64_at(bytes, 8 * index));
         let optional = |number: u64| (number != u64::MAX).then_some(number);
 
@@ -55,6 +57,7 @@ impl FileNote {
             bytes: length,
             age: Duration::from_millis(age),
             closed_for: optional(closed).map(Duration::from_millis),
+            previous_age: optional(previous).map(Duration::from_millis),
         })
     }
 
@@ -68,6 +71,7 @@ impl FileNote {
             self.bytes,
             ms(self.age),
             self.closed_for.map_or(u64::MAX, ms),
+            self.previous_age.map_or(u64::MAX, ms),
         ];
         fields
             .iter()
@@ -96,6 +100,7 @@ impl FlowFiles {
             bytes: file.bytes,
             age: ctx.now.since(file.began),
             closed_for: file.closed.map(|at| ctx.now.since(at)),
+            previous_age: file.previous.map(|sent| sent.age(ctx.now)),
         };
         let control = ControlHeader {
             kind: FrameKind::Top,
@@ -118,6 +123,7 @@ mod tests {
         bytes: 9,
         age: Duration::from_millis(258),
         closed_for: Some(Duration::ZERO),
+        previous_age: Some(Duration::from_secs(1)),
     };
 
     #[test]

@@ -1,7 +1,8 @@
 //! Where a new sink, and a flow without a position, start in a file.
 
+use super::state::SendTime;
 use crate::{
-    complete::Complete,
+    complete::{Complete, cursor::Cursor},
     context::Ctx,
     segments::{incarnation, incarnation_start},
     sink::start::Since,
@@ -16,9 +17,21 @@ impl Complete {
         let (now, first, began, closed) = (ctx.now, file.first, file.began, file.closed);
         let is_owed = |since: &Since| closed.is_none_or(|at| since.includes(now, now.since(at)));
 
-        // Pieces displace the frames before them, so a search for those would report a false gap.
-        let may_follow = first > incarnation_start(first) && !file.is_pieces();
-        let mut is_needed = false;
+        // Pieces displace the frames before them, so a needless search would report a false gap.
+        let (is_short, previous) = (!file.is_pieces(), file.previous);
+        let has_start = self.ring.first() <= Some(first);
+        let may_be_owed_more = |since: Since| {
+            let is_owed = if is_short {
+                since.includes(now, now.since(began))
+            } else {
+                has_start && previous.is_some_and(|sent| since.includes(now, sent.age(now)))
+            };
+            is_owed && first > incarnation_start(first)
+        };
+        // A flow of pieces opens without a frame, which would end a search from `first` at once.
+        let search_from = first - u64::from(!is_short);
+
+        let mut needed = u64::MAX;
         for cursor in self
             .cursors
             .iter_mut()
@@ -28,22 +41,37 @@ impl Complete {
                 continue;
             };
 
-            is_needed = true;
-            if may_follow && since.includes(now, now.since(began)) {
-                // It may be owed earlier streams too.
+            if may_be_owed_more(since) {
                 cursor
                     .seek
                     .iter_mut()
                     .for_each(|seek| seek.limit_edge(first));
-                cursor.next = Some(cursor.next.map_or(first, |next| next.min(first)));
+                cursor.next = Some(cursor.next.unwrap_or(u64::MAX).min(search_from));
+                needed = search_from;
             } else {
                 cursor.start_at(first);
+                needed = needed.min(first);
             }
         }
 
-        if is_needed && self.rewind(ctx, first) {
+        if needed < u64::MAX && self.rewind(ctx, needed) {
             self.sync_crowd(ctx);
         }
+    }
+
+    /// Whether `cursor` misses earlier streams if its first delivery is frame `seq` of a file.
+    pub(in crate::complete) fn misses_before_file(
+        &self,
+        ctx: &Ctx<'_>,
+        cursor: &Cursor,
+        seq: u64,
+    ) -> bool {
+        let (Some(file), Some(since)) = (&self.files.latest, cursor.since) else {
+            return false;
+        };
+        let is_owed = |sent: SendTime| since.includes(ctx.now, sent.age(ctx.now));
+        file.contains(seq)
+            && (file.previous.is_some_and(is_owed) || self.misses_predecessor(ctx, cursor, seq))
     }
 
     /// Sets the first position of a flow that no parent will push a frame.

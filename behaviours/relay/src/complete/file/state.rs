@@ -298,6 +298,8 @@ pub(in crate::complete) struct SharedFile {
     /// The source has dropped the frames before this one.
     pub(super) floor: u64,
     pub(super) began: Time,
+    /// The source's last frame before the file, if this incarnation has sent one.
+    pub(super) previous: Option<SendTime>,
     /// When all receivers had it, or its source stopped.
     pub(super) closed: Option<Time>,
     /// When a neighbour last got a frame of it.
@@ -319,6 +321,7 @@ impl SharedFile {
             end: None,
             floor: first,
             began: now,
+            previous: None,
             closed: None,
             requested: now,
             is_retired: false,
@@ -341,6 +344,20 @@ impl SharedFile {
         seq >= self.first
             && incarnation(seq) == incarnation(self.first)
             && self.end.is_none_or(|end| seq < end)
+    }
+}
+
+/// When a frame was sent, which may be before this node started.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SendTime {
+    pub(super) at: Time,
+    /// The frame's age at `at`.
+    pub(super) earlier: Duration,
+}
+
+impl SendTime {
+    pub(super) fn age(self, now: Time) -> Duration {
+        self.earlier.saturating_add(now.since(self.at))
     }
 }
 
