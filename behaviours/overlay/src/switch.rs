@@ -224,6 +224,7 @@ impl Switches {
             failed: search.and_then(ParentSearch::avoided),
             starved: is_starved.then(|| tree.branch_size()),
             applicant: tree.applicant(local.now),
+            pulls: tree.pulls(),
         };
         cx.set_timer(Timer::Switch, deadline);
         cx.send(target, Body::Offer(Box::new(offer)));

@@ -241,6 +241,7 @@ fn offer(draw: &mut Draw<'_>) -> ParentOffer {
     ];
     ParentOffer {
         starved: None,
+        pulls: false,
         serial: draw.small(),
         kind: one(draw, &kinds),
         leaf: draw.flag(),

@@ -204,6 +204,9 @@ pub struct ParentOffer {
     /// Present if that parent starves the sender: the size of the sender's branch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub starved: Option<u32>,
+    /// See [`crate::SenderLimit::pulls`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pulls: bool,
 }
 
 /// A request that an ancestor of the new parent approve a parent switch.

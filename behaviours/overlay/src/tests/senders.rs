@@ -13,6 +13,7 @@ fn relay(mbit: u16) -> Capacity {
         sender_limit: Some(SenderLimit {
             copies: 1,
             sends: false,
+            pulls: true,
         }),
         ..Capacity::unlimited(slots(80))
     }
@@ -23,6 +24,7 @@ fn sender(copies: u8) -> Capacity {
         sender_limit: Some(SenderLimit {
             copies,
             sends: true,
+            pulls: true,
         }),
         ..relay(50)
     }
@@ -168,6 +170,7 @@ fn several_senders_keep_to_their_copies() {
             let sender_limit = Some(SenderLimit {
                 copies,
                 sends: false,
+                pulls: true,
             });
             let capacity = if index < 3 {
                 sender(copies)
@@ -261,6 +264,23 @@ fn helper_gets_no_extra_slot_at_a_sender() {
 
     assert_eq!(world.parents()[&2], Some(1));
     assert_eq!(world.status(0).unwrap().children.len(), 1);
+}
+
+#[test]
+fn member_with_partners_takes_the_only_slot_from_a_released_one() {
+    let released = Capacity::unlimited(12);
+    let mut world = World::limited(4, 6, 1);
+    world.join_as(1, released);
+    world.join_as(2, released);
+    assert_eq!(world.parents()[&1], Some(0));
+
+    world.join_as(3, relay(10));
+    world.join_as(4, released);
+    world.join_as(5, relay(50));
+    world.run_secs(60);
+    world.assert_is_tree();
+    assert_eq!(world.parents()[&3], Some(0));
+    assert_eq!(world.degree_max(0, 0), 1);
 }
 
 #[test]

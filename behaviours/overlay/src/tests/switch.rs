@@ -141,6 +141,7 @@ pub(super) fn parent_offer(kind: OfferKind, leaf: bool) -> ParentOffer {
         urgent: false,
         failed: None,
         applicant: None,
+        pulls: false,
     }
 }
 

@@ -65,13 +65,15 @@ pub(crate) struct Child {
     pub(super) reserved: Option<Time>,
 }
 
-/// The grounds on which a child may hold an extra slot.
+/// The grounds on which a child may hold an extra slot, or one of a sender's.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SlotGrounds {
     /// Whether it only forwards for other members.
     pub(super) is_helper: bool,
     /// Whether it was over its bound when it asked for the slot.
     pub(super) was_violator: bool,
+    /// See [`crate::SenderLimit::pulls`].
+    pub(super) pulls: bool,
 }
 
 /// A child's ability to take children of its own.
@@ -151,6 +153,7 @@ impl Child {
             grounds: SlotGrounds {
                 is_helper: offer.lends,
                 was_violator: offer.kind == OfferKind::Violator,
+                pulls: offer.pulls,
             },
             evicted: false,
             requests: 0,

@@ -4,6 +4,9 @@
 //! so one child that cannot forward could lock out all other members. Another member therefore
 //! *replaces* such a child. The sender drops the child as soon as the successor has sent a
 //! heartbeat, and feeds only one of the two at any time.
+//!
+//! A child of a release without crowds takes a whole copy of the stream, so that none may be left
+//! for the sender's partners. A member that fetches from partners replaces such a child too.
 
 use std::time::Duration;
 
@@ -49,7 +52,9 @@ impl TreeState {
             && let Some(state) = &mut self.senders
         {
             state.replaced = Some((replacement.child, now + REPLACED_FOR));
-            if replacement.is_trial {
+            // It has found no other parent, so it must not lose the slot again at once.
+            let must_stay = state.limit.pulls && !offer.pulls && offer.stranded_members().is_some();
+            if replacement.is_trial || must_stay {
                 state.next_trial = now + TRIAL_INTERVAL;
             }
         }
@@ -76,6 +81,11 @@ impl TreeState {
     /// Whether the overlay has a [`SenderLimit`].
     pub(crate) const fn limits_senders(&self) -> bool {
         self.senders.is_some()
+    }
+
+    /// See [`SenderLimit::pulls`].
+    pub(crate) fn pulls(&self) -> bool {
+        self.senders.as_ref().is_some_and(|state| state.limit.pulls)
     }
 
     /// Whether all members descend from a single child of the root.
@@ -135,23 +145,35 @@ impl TreeState {
             return None;
         }
 
-        let (id, child) = self
-            .live_children()
-            .filter(|&(id, child)| !child.grounds.is_helper || self.demotes(now, id))
-            .min_by_key(|(_, child)| {
-                (
-                    child.slots.cap != Some(0),
-                    child.sums.covered,
-                    !child.contact.is_behind_router(),
-                )
-            })?;
+        let candidates = || {
+            self.live_children()
+                .filter(move |&(id, child)| !child.grounds.is_helper || self.demotes(now, id))
+        };
+        let (id, child) = candidates().min_by_key(|(_, child)| {
+            (
+                child.slots.cap != Some(0),
+                child.sums.covered,
+                !child.contact.is_behind_router(),
+            )
+        })?;
         let is_trial = !is_better_parent(offer, child);
-        let may_try = offer.stranded_members().is_some()
-            && !offer.full
+        let may_be_parent = !offer.full
             && offer.hint.router() != Some(HomeRouter::ChangesPorts)
-            && child.sums.covered <= TRIAL_MEMBERS_MAX
             && self.senders.as_ref()?.next_trial <= now;
 
+        let pushed = candidates().find(|(_, child)| !child.grounds.pulls);
+        if let Some((child, _)) = pushed
+            && is_trial
+            && may_be_parent
+            && offer.pulls
+        {
+            let is_trial = false;
+            return Some(Replacement { child, is_trial });
+        }
+
+        let may_try = may_be_parent
+            && offer.stranded_members().is_some()
+            && child.sums.covered <= TRIAL_MEMBERS_MAX;
         (!is_trial || may_try).then_some(Replacement {
             child: id,
             is_trial,

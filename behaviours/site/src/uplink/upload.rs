@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     ctx::Ctx,
-    membership::{Membership, Memberships},
+    membership::{Membership, Memberships, crowd::piece_copies},
     plans::Assignments,
     policy::Restraint,
     wire::{Role, Uplink},
@@ -469,9 +469,11 @@ fn sender_copies(ctx: &Ctx, membership: &Membership) -> Option<u8> {
 }
 
 fn sender_limit(ctx: &Ctx, membership: &Membership) -> Option<SenderLimit> {
+    let spec = ctx.directory.spec(membership.overlay);
     Some(SenderLimit {
         copies: sender_copies(ctx, membership)?,
         sends: membership.has_source(),
+        pulls: spec.and_then(piece_copies).is_some(),
     })
 }
 
