@@ -9,6 +9,7 @@ use tokio::{
 use super::{
     bench::{
         Bench, Node, Release, Running, TCP, assert_has, code, ends, errors, eventually, printed,
+        until,
     },
     services::replica,
 };
@@ -163,6 +164,31 @@ async fn permit_is_stored_until_the_serial_rises() {
     subscriber
         .until("again", &mut [(&mut owner, "again")])
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn receiver_leaves_its_partners_when_its_permit_ends() {
+    let network = Network::start("nn").await;
+    let tables = "[sla]\nreliability = 1.0\n[delivery]\npatience_ms = 120000\nkeep_s = 600\n\
+                  [access]\nreceive = \"owner\"\n";
+    network.deploy("multicast", 1, tables).await;
+    std::fs::write(network.bench.path("sent"), vec![7; 40 << 20]).unwrap();
+    let has_partners = async || {
+        let output = network.bench.run("--socket 0/s overlays news --json").await;
+        let overlay: serde_json::Value = serde_json::from_slice(&output.stdout).ok()?;
+        Some(!overlay["partners"].as_array()?.is_empty())
+    };
+
+    // The output is not read, so the file stays open.
+    let permit = network.permit(1, "--role receive").await;
+    let _leaving = network.spawn(1, &format!("subscribe news --permit {permit}"));
+    let _publisher = network.spawn(0, "publish news --file sent --sinks 1");
+    until("a partner", async || has_partners().await == Some(true)).await;
+
+    let revoke = format!("{tables}serial = 2");
+    network.deploy("multicast", 2, &revoke).await;
+    until("no partner", async || has_partners().await == Some(false)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
