@@ -234,6 +234,29 @@ fn joining_sink_is_owed_no_stream_before_it_attached() {
 }
 
 #[test]
+fn returning_sinks_get_the_new_file_after_all_nodes_restart() {
+    let mut net = started(MEMBERS);
+    begin(&mut net, SHORT);
+    send(&mut net, 0..4, SHORT);
+    net.run_for(ms(5_000));
+
+    (0..6).for_each(|node| net.kill(node));
+    (0..6).for_each(|node| net.restart(node));
+    net.policy(policy());
+    net.source(0, (2 * BOOT) | 1);
+    begin(&mut net, SHORT - 4);
+    send(&mut net, 4..5, SHORT);
+    net.run_for(ms(500));
+
+    MEMBERS.for_each(|node| net.sink_from(node, net.resumption(node)));
+    net.tree(&TREE);
+    net.run_for(ms(1_000));
+    send(&mut net, 5..SHORT, SHORT);
+    net.run_for(ms(10_000));
+    MEMBERS.for_each(|node| assert_eq!(net.numbers(node), range(0..SHORT), "node {node}"));
+}
+
+#[test]
 fn full_disk_is_reported_only_at_its_member() {
     let mut net = started(MEMBERS);
     net.nodes[1].disk.writes_max = Some(200);

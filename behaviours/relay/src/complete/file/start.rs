@@ -4,7 +4,7 @@ use super::state::SendTime;
 use crate::{
     complete::{Complete, cursor::Cursor},
     context::Ctx,
-    segments::{incarnation, incarnation_start},
+    segments::incarnation_start,
     sink::start::Since,
 };
 
@@ -84,8 +84,9 @@ impl Complete {
             return;
         };
 
+        // The offer may predate our request. A start in an earlier incarnation counts too: the
+        // parent then names the frame that follows it.
         let requested = self.requested_start();
-        let requested = requested.filter(|&start| incarnation(start) == incarnation(offered));
         self.open(offered.min(requested.unwrap_or(offered)));
         self.queue_tops(ctx);
         self.queue_digests(ctx);
