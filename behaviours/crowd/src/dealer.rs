@@ -349,7 +349,11 @@ impl Dealer {
         self.usual_echo = (15 * self.usual_echo + now.since(deal.at)) / 16;
 
         let is_line_up = self.echoed_at > Some(deal.at);
-        let rest = if is_line_up && !bulk.is_file() { LONG_REST } else { SHORT_REST };
+        let rest = if is_line_up && !bulk.is_file() {
+            LONG_REST
+        } else {
+            SHORT_REST
+        };
         if let Some(hand) = self.hands.get_mut(&deal.latest) {
             hand.rests_until = hand.rests_until.max(now + rest);
             hand.window.collapse();

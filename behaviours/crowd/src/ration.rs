@@ -5,10 +5,10 @@ use std::{collections::VecDeque, time::Duration};
 use opus_core::Time;
 
 /// Each dealt piece earns this part of its size, in thousandths.
-const EARNED_PER_MILLE: usize = 105;
-/// Savings are limited to this part of the last minute's bytes. Both parts and the headers of
-/// pieces stay within 15 % over any minute.
-const SAVED_PER_MILLE: usize = 30;
+const EARNED_PER_MILLE: usize = 97;
+/// Savings are limited to this part of the last minute's bytes. Both parts, the headers of pieces
+/// and the control frames of a video stay within 15 % over any minute.
+const SAVED_PER_MILLE: usize = 25;
 const MEMORY: Duration = Duration::from_secs(60);
 /// The savings of a new or thin stream, in pieces.
 const SAVED_PIECES_MIN: usize = 4;
@@ -60,7 +60,7 @@ mod tests {
                 extra += 1;
             }
         }
-        assert!((70..=85).contains(&extra), "{extra} beside 600");
+        assert!((65..=75).contains(&extra), "{extra} beside 600");
     }
 
     #[test]

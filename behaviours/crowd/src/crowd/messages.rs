@@ -144,7 +144,8 @@ impl Crowd {
     /// Removes a partner that has ended the partnership. That does not clear its failures.
     fn on_departure(&mut self, now: Time, peer: NodeId) {
         let partner = self.partners.get(&peer);
-        if partner.is_some_and(|partner| !partner.supply.is_reliable()) && self.can_spare_partner() {
+        if partner.is_some_and(|partner| !partner.supply.is_reliable()) && self.can_spare_partner()
+        {
             self.search.avoid(now, peer, Avoidance::Failed);
         }
 

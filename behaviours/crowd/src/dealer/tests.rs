@@ -194,7 +194,10 @@ fn outage_of_the_source_does_not_restore_a_slow_partner() {
     table.review_after(6_000);
 
     let hands = (30..38).filter_map(|number| table.publish(number));
-    assert_eq!(Vec::from_iter(BTreeSet::from_iter(hands)), table.others(slow));
+    assert_eq!(
+        Vec::from_iter(BTreeSet::from_iter(hands)),
+        table.others(slow)
+    );
 }
 
 #[test]
