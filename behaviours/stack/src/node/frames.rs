@@ -76,8 +76,8 @@ impl<E: Envelope> Node<E> {
 
     /// See [`opus_relay::Forward::begin_file`]. The file goes to flow 0 of the local source.
     /// Without `bytes`, no file begins.
-    pub fn begin_file(&mut self, now: Time, overlay: OverlayId, bytes: Option<u64>) {
-        if let Some((overlays, bytes)) = self.machines.overlays.as_mut().zip(bytes) {
+    pub fn begin_file(&mut self, now: Time, overlay: OverlayId, bytes: u64) {
+        if let Some(overlays) = self.machines.overlays.as_mut() {
             let source = overlays.relay.me();
             overlays.relay.begin_file(
                 now,

@@ -39,6 +39,8 @@ pub(super) struct Segment {
     pub(super) parents: Vec<Option<usize>>,
     /// The root of the tree at that time.
     pub(super) root: Option<usize>,
+    /// The bytes of frames that the senders had sent by then.
+    pub(super) sender_bytes: u64,
     /// One bit for each frame that a node has received.
     frames: Vec<[u64; 4]>,
     /// Time after `due` at which a node had all frames.
@@ -59,6 +61,7 @@ impl Segment {
         Self {
             due,
             root,
+            sender_bytes: 0,
             frames: vec![[0; 4]; parents.len()],
             delays: vec![None; parents.len()],
             parents,
@@ -112,6 +115,19 @@ impl Audience {
 
         let share = |(node, (arrived, owed))| (node, f64::from(arrived) / f64::from(owed));
         counts.into_iter().map(share).collect()
+    }
+
+    /// The senders' frames in their worst minute from `since` on, as a multiple of the stream.
+    pub(super) fn copies_in_worst_minute(&self, since: Time, segment_bytes: usize) -> f64 {
+        let first = self.segments.partition_point(|segment| segment.due < since);
+        let segments = &self.segments[first..];
+        let minute_end = since + Duration::from_secs(60);
+        let count = segments.partition_point(|segment| segment.due < minute_end);
+        let count = count.min(segments.len().saturating_sub(1)).max(1);
+
+        let minutes = segments.windows(count + 1);
+        let sent = minutes.map(|minute| minute[count].sender_bytes - minute[0].sender_bytes);
+        sent.max().unwrap_or(0) as f64 / (count * segment_bytes) as f64
     }
 
     /// The honest relays that are owed `segment`: they have started up, and live until it is late.

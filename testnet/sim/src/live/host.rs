@@ -61,6 +61,8 @@ pub(super) struct LimitedNode {
     pub(super) peaks: Peaks,
     /// Bytes of frames sent, without packet headers.
     pub(super) frame_bytes: u64,
+    /// The part of them in control frames.
+    pub(super) control_bytes: u64,
     /// Number of batches that have waited for the limit.
     limit_waits: u64,
 }
@@ -81,6 +83,7 @@ impl LimitedNode {
             samples: VecDeque::new(),
             peaks: Peaks::default(),
             frame_bytes: 0,
+            control_bytes: 0,
             limit_waits: 0,
         };
         limited.lender.set_policy(Lending {
@@ -122,6 +125,9 @@ impl LimitedNode {
             if !more || budget == BATCH_BYTES {
                 self.waiting.remove(turn);
                 self.waiting.extend(more.then_some(peer));
+            }
+            if budget == 1 {
+                self.control_bytes += batch.len() as u64;
             }
             if !batch.is_empty() {
                 self.send(peer, batch, pace);

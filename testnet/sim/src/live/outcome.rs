@@ -38,18 +38,22 @@ pub struct LiveOutcome {
     pub untold: usize,
     /// Bytes of all frames, also control frames, for each byte that reached a program.
     pub sent_per_needed: f64,
+    /// The same for the control frames of the living nodes.
+    pub control_per_needed: f64,
     /// Percentiles of the delay of whole segments, in milliseconds.
     pub delay_ms: BTreeMap<&'static str, u64>,
     /// Highest upload of any node within 10 s, as a fraction of its limit.
     pub limit_sent: f64,
     /// The same, counting the frames that the node dropped or left in its queues. The meter cannot
-    /// keep this figure below 1; only the shape of the tree can.
+    /// keep this figure below 1; only the refusal of requests can.
     pub limit_offered: f64,
     /// The longest queue of frames at any node, in seconds at its limit.
     pub backlog_s: f64,
     /// Bytes of frames that the source sent, as a multiple of the stream. Includes the standby if
     /// the application has many senders.
     pub source_copies: f64,
+    /// The same over the worst minute, or over the measured time if that is shorter.
+    pub source_copies_minute: f64,
     /// Mean number of hops from the root to a relay.
     pub depth_mean: f64,
     /// Highest number of hops from the root to a relay.

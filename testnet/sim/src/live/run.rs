@@ -348,7 +348,8 @@ impl<'a> Run<'a> {
         let is_root = |&node: &usize| {
             site(node).is_some_and(|site| site.state(self.overlay) == AppState::Rooted)
         };
-        let segment = Segment::new(now, (0..SENDERS).find(is_root), parents);
+        let mut segment = Segment::new(now, (0..SENDERS).find(is_root), parents);
+        segment.sender_bytes = self.sender_bytes();
         self.complain(&segment);
         self.audience.segments.push(segment);
         if self.world.is_file {
@@ -432,8 +433,8 @@ impl<'a> Run<'a> {
         // A segment that the node refuses is missing at every relay, which the figures show.
         let sent = self.driver.mutate(self.sender, |host, now| {
             host.with(now, |node| {
-                if file_bytes.is_some() && number == 0 {
-                    node.begin_file(now, overlay, file_bytes);
+                if let Some(bytes) = file_bytes.filter(|_| number == 0) {
+                    node.begin_file(now, overlay, bytes);
                 }
                 node.publish(now, overlay, 0, &frames, is_last).ok()
             })
@@ -482,6 +483,15 @@ impl<'a> Run<'a> {
         sent as f64 / self.delivered_bytes.max(1) as f64
     }
 
+    fn control_per_needed(&self) -> f64 {
+        let sent: u64 = self
+            .driver
+            .hosts()
+            .map(|(_, host)| host.control_bytes)
+            .sum();
+        sent as f64 / self.delivered_bytes.max(1) as f64
+    }
+
     fn outcome(&self) -> LiveOutcome {
         let (world, nodes) = (self.world, 0..self.audience.lives.len());
         let since = at_s(world.measured_s);
@@ -504,6 +514,10 @@ impl<'a> Run<'a> {
             times_optimum: self.times_optimum(),
             untold: self.untold(),
             sent_per_needed: self.sent_per_needed(),
+            control_per_needed: self.control_per_needed(),
+            source_copies_minute: self
+                .audience
+                .copies_in_worst_minute(since, self.segment_bytes()),
             limit_sent: peak(|it| it.sent),
             limit_offered: peak(|it| it.offered),
             backlog_s: peak(|it| it.backlog_s),

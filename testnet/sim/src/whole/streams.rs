@@ -108,7 +108,7 @@ impl StreamPrograms {
             let overlay = network.overlay(program.app);
             network.driver.mutate(program.node, |host, now| {
                 host.set_disk_room(u64::MAX);
-                host.begin_file(now, overlay, Some(FILE_BYTES));
+                host.begin_file(now, overlay, FILE_BYTES);
             });
         }
         if program.role == Role::Sink && program.since.is_none() {
