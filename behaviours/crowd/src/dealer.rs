@@ -21,10 +21,12 @@ const HANDS_MAX: usize = 14;
 const ECHO_ASSUMED: Duration = Duration::from_millis(600);
 /// A piece is dealt again after one and a half usual echo times, plus this.
 const ECHO_MARGIN: Duration = Duration::from_millis(200);
-/// A partner whose piece had no echo gets no further ones for this long.
-const SHORT_REST: Duration = Duration::from_secs(5);
-/// The same in a stream if other pieces had echoes meanwhile, so that the fault is the partner's.
-const LONG_REST: Duration = Duration::from_secs(300);
+/// A partner whose piece of a file had no echo gets no further ones for this long.
+const FILE_REST: Duration = Duration::from_secs(5);
+/// In a stream, it rests for this many of its echo times, which double with each missing echo up
+/// to the second value. One late echo thus costs a good partner little.
+const REST_ECHOES: u32 = 5;
+const ECHO_MAX: Duration = Duration::from_secs(60);
 /// Without any echo, the source's own line may be down. Repeats then leave this many pieces of the
 /// ration for its return.
 const OUTAGE_SPARE: usize = 3;
@@ -78,14 +80,6 @@ struct Deal {
     /// Of a file: the bytes that occupy the window of `latest` until it announces the piece.
     unconfirmed_bytes: Option<usize>,
     repeats: usize,
-}
-
-/// How much of a partner's rest is left. Less is better.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Rest {
-    Over,
-    Short,
-    Long,
 }
 
 /// The record of one partner as a first receiver.
@@ -187,15 +181,15 @@ impl Dealer {
             .collect();
         hands.sort_unstable();
 
-        let Some(&((least_rest, _), _)) = hands.first() else {
+        let Some(&((is_best_resting, _), _)) = hands.first() else {
             // Nobody passes pieces on, so the same members must get them all.
             let members = free.filter(|(_, partner)| partner.standing.is_some());
             return members.map(|(&peer, _)| peer).min_by_key(NodeId::folded);
         };
-        hands.retain(|&((rest, _), _)| rest == least_rest);
+        hands.retain(|&((is_resting, _), _)| is_resting == is_best_resting);
         hands.truncate(HANDS_MAX);
 
-        let ((_, median), _) = hands[hands.len() / 2];
+        let ((_, median), _) = hands[(hands.len() - 1) / 2];
         hands.retain(|&((_, echo), _)| echo <= median * 3 / 2 + ECHO_NOISE);
         self.next_in_turn(hands.into_iter().map(|(_, peer)| peer))
     }
@@ -283,7 +277,7 @@ impl Dealer {
                     continue;
                 }
                 self.stop_watching(number);
-                self.on_echo(now, peer, took, partners.contains_key(&peer));
+                self.on_echo(now, bulk, peer, took);
             } else if took >= self.patience(bulk) || !partners.contains_key(&peer) {
                 silent.push(number);
             } else {
@@ -332,12 +326,16 @@ impl Dealer {
         }
     }
 
-    fn on_echo(&mut self, now: Time, peer: NodeId, took: Duration, is_partner: bool) {
+    fn on_echo(&mut self, now: Time, bulk: Bulk, peer: NodeId, took: Duration) {
         self.echoed_at = Some(now);
         self.usual_echo = (15 * self.usual_echo + took) / 16;
-        if is_partner {
-            let hand = self.hand(peer);
+
+        // After an outage of the source all partners rest, and only an echo tells them apart.
+        if let Some(hand) = self.hands.get_mut(&peer) {
             hand.echo = (3 * hand.echo + took) / 4;
+            if !bulk.is_file() {
+                hand.rests_until = Time::ZERO;
+            }
         }
     }
 
@@ -348,17 +346,18 @@ impl Dealer {
         };
         self.usual_echo = (15 * self.usual_echo + now.since(deal.at)) / 16;
 
-        let is_line_up = self.echoed_at > Some(deal.at);
-        let rest = if is_line_up && !bulk.is_file() {
-            LONG_REST
-        } else {
-            SHORT_REST
-        };
         if let Some(hand) = self.hands.get_mut(&deal.latest) {
-            hand.rests_until = hand.rests_until.max(now + rest);
+            hand.echo = ECHO_MAX.min(2 * hand.echo.max(now.since(deal.at)));
+            hand.rests_until = now
+                + if bulk.is_file() {
+                    FILE_REST
+                } else {
+                    REST_ECHOES * hand.echo
+                };
             hand.window.collapse();
         }
 
+        let is_line_up = self.echoed_at > Some(deal.at);
         let may_repeat = deal.repeats < REPEATS_MAX && self.hidden.contains_key(&number);
         let spare = if is_line_up { 0 } else { OUTAGE_SPARE };
         if self.undealt.contains_key(&number)
@@ -392,17 +391,11 @@ impl Dealer {
         }
     }
 
-    /// The rest of `peer`, and its echo time. An untried partner counts as somewhat slow.
-    fn merit(&self, now: Time, peer: NodeId) -> (Rest, Duration) {
-        let rest = |until: Time| match until.since(now) {
-            Duration::ZERO => Rest::Over,
-            left if left <= SHORT_REST => Rest::Short,
-            _ => Rest::Long,
-        };
-
-        let known = |hand: &Hand| (rest(hand.rests_until), hand.echo);
-        let earlier_rest = self.departed.get(&peer).copied().map_or(Rest::Over, rest);
-        let untried = (earlier_rest, self.usual_echo * 5 / 4);
+    /// Whether `peer` rests, and its echo time. An untried partner counts as somewhat slow.
+    fn merit(&self, now: Time, peer: NodeId) -> (bool, Duration) {
+        let known = |hand: &Hand| (now < hand.rests_until, hand.echo);
+        let has_left = self.departed.get(&peer).is_some_and(|&until| now < until);
+        let untried = (has_left, self.usual_echo * 5 / 4);
         self.hands.get(&peer).map_or(untried, known)
     }
 

@@ -154,7 +154,6 @@ impl Shedding {
         self.stage = match stage {
             _ if partners < PARTNERS_MIN => Stage::Fed,
             Stage::Fed if self.review_pressure(rng) => self.make_way(now, rng),
-            Stage::Fed => Stage::Fed,
             Stage::Assisting { until, credit } if now < until => Stage::Assisting {
                 until,
                 credit: credit.max((credit + UPLOADS_PER_PIECE).min(1)),
@@ -164,7 +163,7 @@ impl Shedding {
             Stage::Returning { periods } if periods < RETURN_PERIODS => Stage::Returning {
                 periods: periods + 1,
             },
-            Stage::Returning { .. } => Stage::Fed,
+            Stage::Fed | Stage::Returning { .. } => Stage::Fed,
         };
         true
     }

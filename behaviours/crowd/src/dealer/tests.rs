@@ -177,27 +177,41 @@ fn partner_without_an_echo_gets_no_further_piece() {
     }
 }
 
+/// Deals a piece every other second, and returns the hands. Only `good` hands cause echoes.
+fn deal_stream(table: &mut Table, numbers: Range<u64>, good: &[NodeId]) -> Vec<NodeId> {
+    let deal = |number| {
+        let hand = table.publish(number).unwrap();
+        if good.contains(&hand) {
+            table.announce(&table.peers(), number..number + 1);
+        }
+        table.review_after(300);
+        table.review_after(1_700);
+        hand
+    };
+    numbers.map(deal).collect()
+}
+
 #[test]
-fn outage_of_the_source_does_not_restore_a_slow_partner() {
-    let mut table = Table::new(STREAM, 5);
-    let slow = table.publish(0).unwrap();
-    table.publish(1);
-    table.announce(&table.peers(), 1..2);
-    table.review_after(100);
-    table.review_after(2_000);
+fn slow_partner_gets_few_pieces_after_an_outage_of_the_source() {
+    let (mut table, slow) = (Table::new(STREAM, 5), NodeId::from_index(3));
+    let good = table.others(slow);
+    deal_stream(&mut table, 0..10, &good);
+    deal_stream(&mut table, 10..25, &[]);
 
-    for number in 2..30 {
-        assert_ne!(table.publish(number), Some(slow));
-        table.review_after(1_000);
-    }
-    table.review_after(3_000);
-    table.review_after(6_000);
+    let hands = deal_stream(&mut table, 25..65, &good);
+    let lost = hands.iter().filter(|&&hand| hand == slow).count();
+    assert!(lost <= 2, "{hands:?}");
+}
 
-    let hands = (30..38).filter_map(|number| table.publish(number));
-    assert_eq!(
-        Vec::from_iter(BTreeSet::from_iter(hands)),
-        table.others(slow)
-    );
+#[test]
+fn last_hand_loses_its_pieces_to_partners_that_once_failed() {
+    let (mut table, last) = (Table::new(STREAM, 5), NodeId::from_index(3));
+    deal_stream(&mut table, 0..10, &[last]);
+
+    let good = table.others(last);
+    let hands = deal_stream(&mut table, 10..30, &good);
+    let lost = hands.iter().filter(|&&hand| hand == last).count();
+    assert!(lost <= 3, "{hands:?}");
 }
 
 #[test]
