@@ -7,13 +7,11 @@
 //! A member without room on disk keeps [`MEMORY_BYTES`], and a source without room waits for the
 //! slowest receiver.
 //!
-//! `state` and `disk` keep the files, and `start` places new sinks. This file connects them to the
-//! ring and the crowd.
+//! `state` and `disk` keep the files. This file connects them to the ring and the crowd.
 
 mod disk;
 mod note;
 mod spool;
-mod start;
 mod state;
 
 use std::{ops::Range, time::Duration};
@@ -22,8 +20,8 @@ use bytes::{Bytes, BytesMut};
 use opus_core::Time;
 
 pub(crate) use self::note::FileNote;
-pub(super) use self::state::{FlowFiles, SLOTS_MAX};
-use self::state::{MEMORY_BYTES, SendTime, SharedFile, depends_on_this};
+pub(super) use self::state::{FlowFiles, SLOTS_MAX, SendTime};
+use self::state::{MEMORY_BYTES, SharedFile, depends_on_this};
 use super::{
     Complete, Role,
     ring::{Inserted, RingEntry, Storage},
@@ -465,6 +463,24 @@ impl Complete {
         self.files.is_piece_lost &= Some(seq + 1) > self.ring.position();
         ctx.arm_tick();
         true
+    }
+
+    /// Sets the first position of a flow that no parent will push a frame.
+    fn open_for_file(&mut self, ctx: &mut Ctx<'_>) {
+        let offered = self
+            .upstreams
+            .iter()
+            .find_map(|up| up.start.filter(|_| up.confirmed));
+        let Some(offered) = offered.filter(|_| self.ring.position().is_none()) else {
+            return;
+        };
+
+        // The offer may predate our request. A start in an earlier incarnation counts too: the
+        // parent then names the frame that follows it.
+        let requested = self.requested_start();
+        self.open(offered.min(requested.unwrap_or(offered)));
+        self.queue_tops(ctx);
+        self.queue_digests(ctx);
     }
 
     /// The range of pieces to request; `None` while the disk is behind.

@@ -7,6 +7,7 @@ use super::{
     Complete, READ_AHEAD, Role,
     activity::time_of,
     cursor::Cursor,
+    file::SendTime,
     retention::space,
     seek::{Found, Seek},
 };
@@ -17,7 +18,10 @@ use crate::{
     header::{DELIVERY_GAP, DELIVERY_LAST, FRAME_MAX, delivery_flags, is_midstream},
     replay::flags_without_end,
     segments::{Segments, incarnation, incarnation_start},
-    sink::{LocalSink, start::FlowStart},
+    sink::{
+        LocalSink,
+        start::{FlowStart, Since},
+    },
 };
 
 /// Time for which frames must seem lost before a notice reports it. An upstream node that lacks
@@ -116,6 +120,66 @@ impl Complete {
         if is_requesting {
             self.queue_digests(ctx);
         }
+    }
+
+    /// Lets the sinks that attached before the file's end start with its first frame.
+    pub(super) fn start_file_sinks(&mut self, ctx: &mut Ctx<'_>) {
+        let Some(file) = self.files.latest.as_ref().filter(|file| file.is_kept()) else {
+            return;
+        };
+        let (now, first, began, closed) = (ctx.now, file.first, file.began, file.closed);
+        let is_owed = |since: &Since| closed.is_none_or(|at| since.includes(now, now.since(at)));
+
+        // Pieces displace the frames before them, so a needless search would report a false gap.
+        let (is_short, previous) = (!file.is_pieces(), file.previous);
+        let has_start = self.ring.first() <= Some(first);
+        let may_be_owed_more = |since: Since| {
+            let is_owed = if is_short {
+                since.includes(now, now.since(began))
+            } else {
+                has_start && previous.is_some_and(|sent| since.includes(now, sent.age(now)))
+            };
+            is_owed && first > incarnation_start(first)
+        };
+        // A flow of pieces opens without a frame, which would end a search from `first` at once.
+        let search_from = first - u64::from(!is_short);
+
+        let mut needed = u64::MAX;
+        for cursor in self
+            .cursors
+            .iter_mut()
+            .filter(|cursor| cursor.seek.is_some())
+        {
+            let Some(since) = cursor.since.filter(is_owed) else {
+                continue;
+            };
+
+            if may_be_owed_more(since) {
+                cursor
+                    .seek
+                    .iter_mut()
+                    .for_each(|seek| seek.limit_edge(first));
+                cursor.next = Some(cursor.next.unwrap_or(u64::MAX).min(search_from));
+                needed = search_from;
+            } else {
+                cursor.start_at(first);
+                needed = needed.min(first);
+            }
+        }
+
+        if needed < u64::MAX && self.rewind(ctx, needed) {
+            self.sync_crowd(ctx);
+        }
+    }
+
+    /// Whether `cursor` misses earlier streams if its first delivery is frame `seq` of a file.
+    fn misses_before_file(&self, ctx: &Ctx<'_>, cursor: &Cursor, seq: u64) -> bool {
+        let (Some(file), Some(since)) = (&self.files.latest, cursor.since) else {
+            return false;
+        };
+        let is_owed = |sent: SendTime| since.includes(ctx.now, sent.age(ctx.now));
+        file.contains(seq)
+            && (file.previous.is_some_and(is_owed) || self.misses_predecessor(ctx, cursor, seq))
     }
 
     /// Continues the search of cursor `index`. Returns whether it has ended.
@@ -346,7 +410,7 @@ impl Complete {
 
     /// Whether a `cursor` that still searches for its first frame, and finds it at `seq`, has
     /// missed frames of an earlier incarnation.
-    pub(super) fn misses_predecessor(&self, ctx: &Ctx<'_>, cursor: &Cursor, seq: u64) -> bool {
+    fn misses_predecessor(&self, ctx: &Ctx<'_>, cursor: &Cursor, seq: u64) -> bool {
         let (Some(statement), Some(since)) = (self.ends.statement, cursor.since) else {
             return false;
         };

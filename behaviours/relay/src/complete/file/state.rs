@@ -291,17 +291,17 @@ impl FlowFiles {
 /// A flow's latest file.
 #[derive(Debug)]
 pub(in crate::complete) struct SharedFile {
-    pub(super) first: u64,
+    pub(in crate::complete) first: u64,
     pub(super) bytes: u64,
     /// One past its last frame, once that is known.
     pub(super) end: Option<u64>,
     /// The source has dropped the frames before this one.
     pub(super) floor: u64,
-    pub(super) began: Time,
+    pub(in crate::complete) began: Time,
     /// The source's last frame before the file, if this incarnation has sent one.
-    pub(super) previous: Option<SendTime>,
+    pub(in crate::complete) previous: Option<SendTime>,
     /// When all receivers had it, or its source stopped.
-    pub(super) closed: Option<Time>,
+    pub(in crate::complete) closed: Option<Time>,
     /// When a neighbour last got a frame of it.
     pub(super) requested: Time,
     /// Whether later frames have displaced it, or its time has run out.
@@ -331,16 +331,16 @@ impl SharedFile {
         }
     }
 
-    pub(super) const fn is_pieces(&self) -> bool {
+    pub(in crate::complete) const fn is_pieces(&self) -> bool {
         self.bytes >= PIECES_FROM_BYTES
     }
 
     /// Whether all its frames stay available.
-    pub(super) const fn is_kept(&self) -> bool {
+    pub(in crate::complete) const fn is_kept(&self) -> bool {
         !self.is_retired
     }
 
-    pub(super) fn contains(&self, seq: u64) -> bool {
+    pub(in crate::complete) fn contains(&self, seq: u64) -> bool {
         seq >= self.first
             && incarnation(seq) == incarnation(self.first)
             && self.end.is_none_or(|end| seq < end)
@@ -349,14 +349,14 @@ impl SharedFile {
 
 /// When a frame was sent, which may be before this node started.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SendTime {
+pub(in crate::complete) struct SendTime {
     pub(super) at: Time,
     /// The frame's age at `at`.
     pub(super) earlier: Duration,
 }
 
 impl SendTime {
-    pub(super) fn age(self, now: Time) -> Duration {
+    pub(in crate::complete) fn age(self, now: Time) -> Duration {
         self.earlier.saturating_add(now.since(self.at))
     }
 }
