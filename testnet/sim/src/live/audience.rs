@@ -21,6 +21,8 @@ pub(super) struct Life {
     pub(super) started: Time,
     pub(super) death: Option<Death>,
     pub(super) misconduct: Option<Misconduct>,
+    /// Whether its node has reported a cause of missing frames in the measured time.
+    pub(super) was_told: bool,
 }
 
 /// The end of a node.

@@ -317,6 +317,7 @@ impl<'a> Run<'a> {
             started: now,
             death: None,
             misconduct,
+            was_told: false,
         });
         self.schedule(now + delay, Action::Attach(node));
     }
@@ -351,6 +352,9 @@ impl<'a> Run<'a> {
         let mut segment = Segment::new(now, (0..SENDERS).find(is_root), parents);
         segment.sender_bytes = self.sender_bytes();
         self.complain(&segment);
+        if now >= at_s(self.world.measured_s) {
+            self.note_told();
+        }
         self.audience.segments.push(segment);
         if self.world.is_file {
             self.publish_file();
@@ -461,14 +465,18 @@ impl<'a> Run<'a> {
         senders.map(|node| self.load(node).1).sum()
     }
 
-    /// The relays that lack segments at the end, and whose node does not report a cause.
+    /// Notes the relays whose node reports a cause of missing frames.
+    fn note_told(&mut self) {
+        for (node, host) in self.driver.hosts() {
+            let site = host.node.site();
+            self.audience.lives[node].was_told |=
+                site.obstacle(self.overlay).is_some() || !site.missed_targets().is_empty();
+        }
+    }
+
+    /// The living relays that lack most measured segments, and whose node never reported a cause.
     fn untold(&self) -> usize {
-        let is_told = |node| {
-            let site = self.driver.host(node).map(|host| host.node.site());
-            site.is_none_or(|site| {
-                site.obstacle(self.overlay).is_some() || !site.missed_targets().is_empty()
-            })
-        };
+        let is_told = |node| !self.driver.is_running(node) || self.audience.lives[node].was_told;
         let shares = self.audience.shares(at_s(self.world.measured_s));
         let starved = shares
             .into_iter()
