@@ -176,7 +176,11 @@ impl Dealer {
         let given = &self.undealt.get(&number)?.given;
         let free = partners.iter().filter(|(peer, _)| !given.contains(peer));
         let serving = free.clone().filter(|(_, partner)| partner.serves());
+
+        // The weakest lines assist, and a piece that starts there is late for everybody.
+        let has_fed = serving.clone().any(|(_, partner)| !partner.is_shed());
         let mut hands: Vec<_> = serving
+            .filter(|(_, partner)| !has_fed || !partner.is_shed())
             .map(|(&peer, _)| (self.merit(now, peer), peer))
             .collect();
         hands.sort_unstable();

@@ -149,6 +149,12 @@ impl Partner {
             .is_some_and(|standing| standing.feeding == Feeding::Assisting)
     }
 
+    /// Whether it assists or returns.
+    pub(crate) fn is_shed(&self) -> bool {
+        self.standing
+            .is_some_and(|standing| standing.feeding != Feeding::Fed)
+    }
+
     /// Whether it cannot wait for pieces to reach it through other members.
     pub(crate) fn is_needy(&self) -> bool {
         self.standing

@@ -21,6 +21,8 @@ const PRESSURE_FALL: f64 = 0.5;
 /// members out in time, so that no more of them leave than necessary.
 const PATIENCE: f64 = 16.0;
 const UPLOAD_RATIO_MAX: f64 = 3.0;
+/// A member that uploads this much more than it receives never makes way, since others need it.
+const FEEDER_RATIO: f64 = 1.5;
 /// The shortest time of assisting. It doubles with each failed return, up to the given count.
 const ABSENCE: Duration = Duration::from_secs(15);
 const DOUBLINGS_MAX: u32 = 3;
@@ -187,7 +189,8 @@ impl Shedding {
         let (least, per_loss) = PRESSURE_RISE;
         self.pressure += least + per_loss * counts.missed_share();
         let lot = *self.lot.get_or_insert_with(|| rng.random());
-        self.pressure + 1.0 > PATIENCE * (lot + self.upload_ratio)
+        self.upload_ratio < FEEDER_RATIO
+            && self.pressure + 1.0 > PATIENCE * (lot + self.upload_ratio)
     }
 
     fn make_way(&mut self, now: Time, rng: &mut Rng) -> Stage {
@@ -258,7 +261,7 @@ mod tests {
 
     #[test]
     fn member_that_uploads_more_makes_way_later() {
-        let periods = [0, 10, 20].map(|uploaded| {
+        let periods = [0, 5, 10].map(|uploaded| {
             let counts = PieceCounts {
                 uploaded,
                 ..PRESSED
@@ -266,6 +269,19 @@ mod tests {
             run_stage(&mut Shedding::default(), counts)
         });
         assert!(periods.is_sorted_by(|weak, strong| weak < strong));
+    }
+
+    #[test]
+    fn feeder_never_makes_way() {
+        let mut shedding = Shedding::default();
+        for _ in 0..100 {
+            let counts = PieceCounts {
+                uploaded: 30,
+                ..PRESSED
+            };
+            run_period(&mut shedding, 12, counts);
+            assert_eq!(shedding.feeding(), Feeding::Fed);
+        }
     }
 
     #[test]

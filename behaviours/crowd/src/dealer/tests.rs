@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     kind::PIECE_BYTES,
-    wire::{Announcement, Standing},
+    wire::{Announcement, Feeding, Standing},
 };
 
 const FLOW: u64 = 7;
@@ -128,6 +128,15 @@ fn skips_a_partner_that_does_not_serve() {
 }
 
 #[test]
+fn stream_skips_a_partner_that_assists() {
+    let (mut table, shed) = (Table::new(STREAM, 4), NodeId::from_index(2));
+    let standing = &mut table.partners.get_mut(&shed).unwrap().standing;
+    standing.as_mut().unwrap().feeding = Feeding::Assisting;
+
+    assert!((0..8).all(|number| table.publish(number).unwrap() != shed));
+}
+
+#[test]
 fn stream_goes_to_one_member_if_none_serves() {
     let mut table = Table::new(STREAM, 4);
     for partner in table.partners.values_mut() {
@@ -210,8 +219,8 @@ fn last_hand_loses_its_pieces_to_partners_that_once_failed() {
 
     let good = table.others(last);
     let hands = deal_stream(&mut table, 10..30, &good);
-    let lost = hands.iter().filter(|&&hand| hand == last).count();
-    assert!(lost <= 3, "{hands:?}");
+    let misdealt = hands.iter().filter(|&&hand| hand == last).count();
+    assert!(misdealt <= 3, "{hands:?}");
 }
 
 #[test]

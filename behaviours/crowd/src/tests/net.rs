@@ -124,7 +124,9 @@ impl Net {
         for index in 0..self.members.len() {
             let neighbours: Vec<_> = self.neighbours(index).map(id).collect();
             let member = &mut self.members[index];
-            let rate = (member.up * PIECE_BYTES as f64) as u64;
+            let rate = Duration::from_secs(PIECE_BYTES as u64)
+                .mul_f64(member.up)
+                .as_secs();
             member.crowd.set_rate(rate);
             member.crowd.open_flow(self.now, FLOW, id(SOURCE));
             member.crowd.set_neighbours(self.now, neighbours);
