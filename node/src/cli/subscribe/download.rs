@@ -46,7 +46,6 @@ impl FileDownload {
     }
 
     /// Shows the progress until it is dropped.
-    #[expect(clippy::infinite_loop, reason = "the result type says so")]
     pub(super) async fn follow(&mut self, mut counts: watch::Receiver<Counts>) -> Infallible {
         let mut meter = ProgressMeter::new(self.style);
         loop {

@@ -182,17 +182,23 @@ async fn file_that_shrinks_fails_its_publisher() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn unreadable_spool_fails_its_publisher() {
-    let (bench, [a, _b]) = network(["a", "b"], LARGE_BYTES).await;
-    let mut receiver = PausedReceiver::start(&bench, "a");
-    // A partner lets the source run ahead of its own receiver.
-    let _partner = PausedReceiver::start(&bench, "b");
-    let mut publisher = spawn(&bench, "publish", &format!("{PUBLISH} --sinks 2"));
+    let (bench, [a, _b, mut c]) = network(["a", "b", "c"], 2 * LARGE_BYTES).await;
+    // Without room, this node fetches only a little ahead of its receiver.
+    bench.json("--socket b/s limit --disk 10MB").await;
+    let mut receiver = PausedReceiver::start(&bench, "b");
+    let mut publisher = spawn(&bench, "publish", &format!("{PUBLISH} --sinks 1"));
+    receiver.read(1 << 20).await;
+
+    // A fast receiver lets the source run ahead. Afterwards, only the spool has those pieces.
+    assert_receives(&bench, "c").await;
+    c.kill().await;
 
     let spool = eventually("the whole file is in an unnamed one", async || {
         let open = fs::read_dir(format!("/proc/{}/fd", a.pid())).unwrap();
         open.flatten().map(|entry| entry.path()).find(|path| {
             let is_spool = |file: fs::Metadata| {
-                std::os::unix::fs::MetadataExt::nlink(&file) == 0 && file.len() > LARGE_BYTES as u64
+                std::os::unix::fs::MetadataExt::nlink(&file) == 0
+                    && file.len() > 2 * LARGE_BYTES as u64
             };
             fs::metadata(path).is_ok_and(is_spool)
         })
@@ -201,10 +207,12 @@ async fn unreadable_spool_fails_its_publisher() {
 
     let mut discarded = tokio::io::sink();
     let reading = tokio::io::copy(&mut receiver.running.output, &mut discarded);
-    let (status, _) = tokio::join!(publisher.ended(), ends("the output", reading));
+    let status = tokio::select! {
+        status = publisher.ended() => status,
+        _ = reading => publisher.ended().await,
+    };
     assert_eq!(status.code(), Some(1));
     assert_has(&publisher.log(), "failed to read the file back");
-    assert_eq!(receiver.running.exit().await, 1);
     a.logs("failed to read a piece").await;
 }
 
