@@ -23,9 +23,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 static PROCESSORS: Mutex<()> = Mutex::new(());
 
 fn passes(case: &str) {
+    passes_with(case, &[]);
+}
+
+fn passes_with(case: &str, variables: &[(&str, &str)]) {
     let _running = PROCESSORS.lock().unwrap_or_else(PoisonError::into_inner);
     let output = Command::new(env!("CARGO_BIN_EXE_opus-testnet"))
         .args(["internet", case])
+        .envs(variables.iter().copied())
         .output()
         .unwrap();
     let report = String::from_utf8_lossy(&output.stdout);
@@ -178,7 +183,9 @@ fn visitors_reach_a_near_and_live_gateway() {
 #[test]
 #[ignore = "needs routers, ffmpeg, chromium; measures time"]
 fn conference_survives_a_weak_line_a_crash_and_an_outage() {
-    passes("conference-short");
+    // At the default rates, a development build saturates two cores.
+    let half_rates = [("OPUS_ROOM_RATE", "500k"), ("OPUS_VENUE_MBIT", "5")];
+    passes_with("conference-short", &half_rates);
 }
 
 #[test]
