@@ -182,6 +182,8 @@ impl BulkMember {
             or_none(draw.share(14).then(|| number(draw, 16 << 20))),
             number(draw, 0),
             or_none(draw.share(2).then(|| number(draw, 0))),
+            // The age of the previous frame. A further draw would change the corpus's scripts.
+            or_none((first != FIRST).then_some(first)),
         ];
 
         let header = Header {
