@@ -18,6 +18,7 @@ use crate::{
     command::{CrowdStatus, Output, PartnerStatus, PieceId},
     flow::CrowdFlow,
     kind::Bulk,
+    parity::ParityGroup,
     partner::Partner,
     search::PartnerSearch,
     shedding::Shedding,
@@ -181,9 +182,9 @@ impl Crowd {
 
     /// Records that the node holds the parity of `group`, and can thus rebuild any one of these
     /// pieces. It then requests all but one of them.
-    pub fn on_parity(&mut self, flow: u64, group: Range<u64>) {
+    pub fn on_parity(&mut self, flow: u64, group: ParityGroup) {
         if let Some(state) = self.flows.get_mut(&flow) {
-            state.protected.insert(group.end, group.start);
+            state.protected.insert(group.parity, group);
         }
     }
 

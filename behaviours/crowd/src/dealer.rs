@@ -262,21 +262,21 @@ impl Dealer {
         }
     }
 
-    /// Looks for echoes, and makes pieces without one undealt again. Adds the pieces that may be
-    /// offered from now on to `news`.
+    /// Looks for echoes, and makes pieces without one undealt again. Returns the pieces that may be
+    /// offered from now on.
     pub(crate) fn review(
         &mut self,
         now: Time,
         bulk: Bulk,
-        flow: u64,
         partners: &BTreeMap<NodeId, Partner>,
+        has: impl Fn(&Partner, u64) -> bool,
         bytes_of: impl Fn(u64) -> usize,
     ) -> Vec<u64> {
         let (mut revealed, mut silent) = (Vec::new(), Vec::new());
         for number in self.watched.keys().copied().collect::<Vec<_>>() {
             let deal = &self.watched[&number];
             let (peer, took) = (deal.latest, now.since(deal.at));
-            if has_echo(PieceId { flow, number }, &deal.given, partners) {
+            if has_echo(&deal.given, partners, |partner| has(partner, number)) {
                 if deal.unconfirmed_bytes.is_some() && took < self.patience(bulk) {
                     continue;
                 }
@@ -416,11 +416,11 @@ impl Dealer {
     }
 }
 
-/// Whether a quarter of the other serving partners offers `piece`. Fewer could all be lying.
+/// Whether a quarter of the other serving partners `has` a piece. Fewer could all be lying.
 fn has_echo(
-    piece: PieceId,
     given: &BTreeSet<NodeId>,
     partners: &BTreeMap<NodeId, Partner>,
+    has: impl Fn(&Partner) -> bool,
 ) -> bool {
     let others = partners.iter();
     let others = others.filter(|(peer, partner)| partner.serves() && !given.contains(peer));
@@ -429,7 +429,7 @@ fn has_echo(
         2..=3 => 1,
         count => count.div_ceil(4).max(2),
     };
-    others.filter(|(_, partner)| partner.offers(piece)).count() >= quorum
+    others.filter(|(_, partner)| has(partner)).count() >= quorum
 }
 
 #[cfg(test)]

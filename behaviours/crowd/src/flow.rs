@@ -12,8 +12,9 @@ use crate::{
     command::StoredPiece,
     dealer::Dealer,
     kind::{Bulk, PIECE_BYTES},
+    parity::ParityGroup,
     set::{PieceSet, SUMMARY_WORDS_MAX, mask},
-    wire::NUMBER_END,
+    wire::{GROUPS_MAX, NUMBER_END},
 };
 
 /// A newcomer is also offered the pieces of this time before it joined, since both ends only
@@ -52,8 +53,11 @@ pub(crate) struct CrowdFlow {
     usual_bytes: usize,
     /// Of a stream: the held pieces.
     pub(crate) live: BTreeMap<u64, StoredPiece>,
-    /// Of a stream: the number of each held parity piece, and the start of the group before it.
-    pub(crate) protected: BTreeMap<u64, u64>,
+    /// Of a stream: the groups whose parity is held, by its number.
+    pub(crate) protected: BTreeMap<u64, ParityGroup>,
+    /// The groups whose parity is requested, as its supplier has stated them. Each counts only
+    /// while that request is in time, so a false one does no more harm than a withheld piece.
+    expected: Vec<ParityGroup>,
     /// Present at the source.
     pub(crate) dealer: Option<Box<Dealer>>,
 }
@@ -79,6 +83,7 @@ impl CrowdFlow {
             usual_bytes: PIECE_BYTES,
             live: BTreeMap::new(),
             protected: BTreeMap::new(),
+            expected: Vec::new(),
             dealer: None,
         }
     }
@@ -130,14 +135,54 @@ impl CrowdFlow {
         self.wanted.contains(&number) && !self.held.contains(number)
     }
 
-    /// Whether parity will yield piece `number` once the open requests are answered.
-    pub(crate) fn will_rebuild(&self, number: u64) -> bool {
-        let Some((&end, &start)) = self.protected.range(number + 1..).next() else {
-            return false;
-        };
+    /// Records the request for piece `number` from a partner that has `stated` these groups.
+    pub(crate) fn on_requested(&mut self, number: u64, stated: &[ParityGroup]) {
+        self.expected
+            .retain(|group| self.requested.contains(&group.parity));
+        self.expected
+            .extend(stated.iter().find(|group| group.parity == number));
+        self.requested.insert(number);
+    }
+
+    /// Whether piece `number` is needless once the open requests are answered. Its supplier has
+    /// `stated` these groups.
+    pub(crate) fn will_rebuild(&self, number: u64, stated: &[ParityGroup]) -> bool {
+        let held = self
+            .protected
+            .range(number..)
+            .next()
+            .map(|(_, group)| group);
+        let expected = self
+            .expected
+            .iter()
+            .filter(|group| self.requested.contains(&group.parity));
+        let own = stated.iter().filter(|group| group.parity == number);
 
         let is_coming = |other| self.held.contains(other) || self.requested.contains(&other);
-        start <= number && (start..end).all(|other| other == number || is_coming(other))
+        expected
+            .chain(held)
+            .chain(own)
+            .any(|group| group.yields(number, is_coming))
+    }
+
+    /// The latest groups whose parity is among `offers`, and which a partner that `has` these
+    /// pieces may still request.
+    pub(crate) fn open_groups(
+        &self,
+        offers: &PieceSet,
+        has: impl Fn(u64) -> bool,
+    ) -> Vec<ParityGroup> {
+        let is_open = |group: &ParityGroup| {
+            let is_passed = has(group.parity + 1) && group.data().all(&has);
+            offers.contains(group.parity) && !has(group.parity) && !is_passed
+        };
+        self.protected
+            .values()
+            .rev()
+            .copied()
+            .filter(is_open)
+            .take(GROUPS_MAX)
+            .collect()
     }
 
     /// Whether `offers` has a piece that is missing and wanted, be it requested or not.

@@ -26,6 +26,7 @@ mod crowd;
 mod dealer;
 mod flow;
 mod kind;
+mod parity;
 mod partner;
 mod picker;
 mod ration;
@@ -42,6 +43,7 @@ pub use crate::{
     command::{CrowdStatus, Output, PartnerCandidate, PartnerStatus, PieceId, StoredPiece},
     crowd::Crowd,
     kind::Bulk,
+    parity::ParityGroup,
     set::PieceSet,
     wire::{Announcement, Feeding, FlowNote, Message, PartnerStep, Standing},
 };

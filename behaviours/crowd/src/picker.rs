@@ -9,6 +9,7 @@ use rand::RngExt;
 
 use crate::{
     flow::CrowdFlow,
+    parity::ParityGroup,
     set::{PieceSet, mask},
 };
 
@@ -29,6 +30,8 @@ pub(crate) struct Choice<'a> {
     /// The numbers to search, from `offers`.
     pub(crate) range: Range<u64>,
     pub(crate) offers: &'a PieceSet,
+    /// The parity among them.
+    pub(crate) groups: &'a [ParityGroup],
     /// Whether only pieces that at most one other partner offers are of use.
     pub(crate) only_rare: bool,
     /// The offers of the other reliable partners.
@@ -123,7 +126,7 @@ impl Choice<'_> {
     fn is_free(&self, number: u64) -> bool {
         !self.flow.requested.contains(&number)
             && !self.overdue.contains(&number)
-            && !self.flow.will_rebuild(number)
+            && !self.flow.will_rebuild(number, self.groups)
     }
 }
 
@@ -134,12 +137,18 @@ mod tests {
     use super::*;
     use crate::kind::Bulk;
 
+    const GROUP: ParityGroup = ParityGroup {
+        parity: 13,
+        count: 3,
+    };
+
     fn pick(flow: &CrowdFlow, offers: &[u64], other: &[u64]) -> Option<u64> {
         let choice = Choice {
             flow,
             range: flow.wanted.clone(),
             offers: &offers.iter().copied().collect(),
             others: &[&other.iter().copied().collect()],
+            groups: &[GROUP],
             only_rare: false,
             spared: &[],
             overdue: &[3],
@@ -170,13 +179,37 @@ mod tests {
     #[test]
     fn parity_replaces_the_last_request_of_its_group() {
         let mut flow = flow();
-        flow.protected.insert(13, 10);
+        flow.protected.insert(13, GROUP);
+        flow.held.insert(13);
         flow.held.insert(10);
         assert_eq!(pick(&flow, &[12], &[]), Some(12));
 
         flow.requested.insert(11);
         assert_eq!(pick(&flow, &[12], &[]), None);
         assert_eq!(pick(&flow, &[9], &[]), Some(9));
+    }
+
+    #[test]
+    fn parity_is_requested_only_for_an_incomplete_group() {
+        let mut flow = flow();
+        flow.requested.extend([10, 11]);
+        assert_eq!(pick(&flow, &[13], &[]), Some(13));
+
+        flow.requested.insert(12);
+        assert_eq!(pick(&flow, &[13], &[]), None);
+    }
+
+    #[test]
+    fn stated_parity_counts_only_while_its_request_is_open() {
+        let mut flow = flow();
+        flow.requested.extend([10, 11]);
+        flow.on_requested(13, &[GROUP]);
+        assert_eq!(pick(&flow, &[12], &[]), None);
+
+        // It has arrived, and is no parity.
+        flow.requested.remove(&13);
+        flow.held.insert(13);
+        assert_eq!(pick(&flow, &[12], &[]), Some(12));
     }
 
     #[test]

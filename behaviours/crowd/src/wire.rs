@@ -8,18 +8,24 @@
 //! | message | flags (one byte), serial, with a greeting the age in ms, and notes up to the end |
 //! | note | flow tag, one byte with a bit for each further part, and these parts |
 //! | announcement | ranges (run, wanted) as start and length, first word's index, count, words |
+//! | its parity groups, with bit 4 | count, and each one's number as in a list, and size (one byte) |
 //! | requests, refusals, cancellations | count, and each number as its XOR with the previous one |
 
 use std::{ops::Range, time::Duration};
 
 use opus_core::Malformed;
 
-use crate::set::{PieceSet, SUMMARY_WORDS_MAX};
+use crate::{
+    parity::ParityGroup,
+    set::{PieceSet, SUMMARY_WORDS_MAX},
+};
 
 /// Maximum notes in a message, which then fits 64 KiB. Further flows wait for the next one.
 pub(crate) const NOTES_MAX: usize = 8;
 /// Maximum numbers in a list, which is also the most requests that a partner has open.
 pub(crate) const NUMBERS_MAX: usize = 256;
+/// Maximum parity groups in an announcement. Overflow: the oldest are left out.
+pub(crate) const GROUPS_MAX: usize = 8;
 /// All piece numbers are below this, so that sums of them cannot overflow.
 pub(crate) const NUMBER_END: u64 = 1 << 63;
 
@@ -31,6 +37,8 @@ const STALLED: u8 = 16;
 const REPLY: u8 = 32;
 const RETURNING: u8 = 64;
 const ASSISTING: u8 = 128;
+/// Among the parts of a note.
+const HAS_GROUPS: u8 = 16;
 
 /// All that one partner has to tell another.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -109,6 +117,8 @@ pub struct Announcement {
     pub offers: PieceSet,
     /// The range in which it takes the pieces that it lacks.
     pub wanted: Range<u64>,
+    /// The offered parity that the receiver may still request.
+    pub groups: Vec<ParityGroup>,
 }
 
 impl Message {
@@ -168,10 +178,17 @@ impl FlowNote {
         for (bit, list) in (1..).zip(lists) {
             parts |= u8::from(!list.is_empty()) << bit;
         }
+        let groups = self
+            .announcement
+            .as_ref()
+            .map_or(&[][..], |announcement| &announcement.groups);
+        if !groups.is_empty() {
+            parts |= HAS_GROUPS;
+        }
         out.extend_from_slice(&self.flow.to_le_bytes());
         out.push(parts);
 
-        if let Some(Announcement { offers, wanted }) = &self.announcement {
+        if let Some(Announcement { offers, wanted, .. }) = &self.announcement {
             for range in [&offers.run, wanted] {
                 put_number(out, range.start);
                 put_number(out, range.end.saturating_sub(range.start));
@@ -179,6 +196,15 @@ impl FlowNote {
             put_number(out, offers.base);
             put_number(out, offers.words.len() as u64);
             out.extend(offers.words.iter().flat_map(|word| word.to_le_bytes()));
+        }
+
+        if !groups.is_empty() {
+            put_number(out, groups.len() as u64);
+            let mut previous = 0;
+            for &ParityGroup { parity, count } in groups {
+                put_number(out, parity ^ std::mem::replace(&mut previous, parity));
+                out.push(count);
+            }
         }
 
         for list in lists.into_iter().filter(|list| !list.is_empty()) {
@@ -245,7 +271,7 @@ impl MessageReader<'_> {
         };
         let [parts] = self.take()?;
         if parts & 1 != 0 {
-            note.announcement = Some(self.announcement()?);
+            note.announcement = Some(self.announcement(parts & HAS_GROUPS != 0)?);
         }
 
         let lists = [
@@ -266,7 +292,7 @@ impl MessageReader<'_> {
         Some(note)
     }
 
-    fn announcement(&mut self) -> Option<Announcement> {
+    fn announcement(&mut self, has_groups: bool) -> Option<Announcement> {
         let (run, wanted, base) = (self.range()?, self.range()?, self.number()?);
         let count = self.count(SUMMARY_WORDS_MAX)?;
         if base + count > NUMBER_END / 64 {
@@ -277,7 +303,27 @@ impl MessageReader<'_> {
         let words = words.collect::<Option<_>>()?;
         let mut offers = PieceSet { run, base, words };
         offers.trim();
-        Some(Announcement { offers, wanted })
+
+        let groups = if has_groups {
+            self.groups()?
+        } else {
+            Vec::new()
+        };
+        Some(Announcement {
+            offers,
+            wanted,
+            groups,
+        })
+    }
+
+    fn groups(&mut self) -> Option<Vec<ParityGroup>> {
+        let (mut groups, mut parity) = (Vec::new(), 0);
+        for _ in 0..self.count(GROUPS_MAX)? {
+            parity ^= self.number()?;
+            let [count] = self.take()?;
+            groups.push(ParityGroup { parity, count });
+        }
+        Some(groups)
     }
 
     fn range(&mut self) -> Option<Range<u64>> {
@@ -334,6 +380,10 @@ mod tests {
                 announcement: Some(Announcement {
                     offers: offers.summary(),
                     wanted: first + 5..first + 517,
+                    groups: vec![ParityGroup {
+                        parity: first + 9,
+                        count: 4,
+                    }],
                 }),
                 requests: vec![first + 6, first + 5],
                 refusals: Vec::new(),
@@ -351,10 +401,11 @@ mod tests {
     #[test]
     fn encoding_matches_the_golden_bytes() {
         let golden = [
-            &[5, 1, 0xac, 2, 7, 0, 0, 0, 0, 0, 0, 0, 11][..],
+            &[5, 1, 0xac, 2, 7, 0, 0, 0, 0, 0, 0, 0, 27][..],
             &[0x80, 0x80, 0x80, 0x80, 0x80, 0x60, 5],
             &[0x85, 0x80, 0x80, 0x80, 0x80, 0x60, 0x80, 4],
             &[0x80, 0x80, 0x80, 0x80, 0xc0, 1, 1, 0, 2, 0, 0, 0, 0, 0, 0],
+            &[1, 0x89, 0x80, 0x80, 0x80, 0x80, 0x60, 4],
             &[2, 0x86, 0x80, 0x80, 0x80, 0x80, 0x60, 3, 1, 2],
         ];
         assert_eq!(encoded(&sample()), golden.concat());
@@ -374,7 +425,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn altered_message_is_rejected_or_encodes_again(index in 0_usize..53, byte: u8) {
+        fn altered_message_is_rejected_or_encodes_again(index in 0_usize..61, byte: u8) {
             let mut bytes = encoded(&sample());
             bytes[index] = byte;
             if let Ok(message) = Message::decode(&bytes) {

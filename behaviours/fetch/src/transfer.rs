@@ -290,7 +290,7 @@ impl PieceTransfer {
         let offered = numbers.filter(|number| bitmap[number / 8] & (1 << (number % 8)) != 0);
         let announcement = Announcement {
             offers: offered.map(|number| number as u64).collect(),
-            wanted: 0..0,
+            ..Announcement::default()
         };
         let note = FlowNote {
             announcement: Some(announcement),

@@ -12,6 +12,7 @@ use crate::{
     picker::Choice,
     search::Avoidance,
     set::PieceSet,
+    wire::Announcement,
 };
 
 /// A node without another supplier loses nothing by a long queue, and may need one on a lossy path.
@@ -276,7 +277,7 @@ impl Crowd {
             return None;
         }
 
-        let offers = &partner.announcement(tag)?.offers;
+        let Announcement { offers, groups, .. } = partner.announcement(tag)?;
         let others = self.partners.iter().filter(|&(&other, partner)| {
             other != peer && other != flow.source && partner.supply.is_reliable()
         });
@@ -287,6 +288,7 @@ impl Crowd {
             flow,
             range: flow.searched(self.bulk, offers),
             offers,
+            groups,
             only_rare: self.shedding.is_assisting(),
             others: &others.collect::<Vec<&PieceSet>>(),
             spared: &spared_offers(&self.partners, tag, flow, peer),
@@ -295,13 +297,13 @@ impl Crowd {
                 .collect::<Vec<_>>(),
         };
         let number = choice.pick(flow.sizes.is_empty(), &mut self.rng)?;
+        flow.on_requested(number, groups);
 
         let partner = self.partners.get_mut(&peer)?;
         partner
             .supply
             .request(now, PieceId { flow: tag, number }, flow.bytes_of(number));
         push_number(&mut partner.outbox.note(tag).requests, number);
-        flow.requested.insert(number);
         self.shedding.on_request();
 
         let cost = partner.supply.cost();

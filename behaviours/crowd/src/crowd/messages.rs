@@ -54,6 +54,13 @@ impl Crowd {
                 note.announcement.as_mut().zip(self.flows.get(&note.flow))
             {
                 announcement.offers = self.offers(now, note.flow, peer).summary();
+                let has = |number| {
+                    self.partners[&peer].offers(PieceId {
+                        flow: note.flow,
+                        number,
+                    })
+                };
+                announcement.groups = flow.open_groups(&announcement.offers, has);
                 announcement.wanted = if self.bulk.is_file() {
                     flow.wanted.clone()
                 } else {

@@ -10,7 +10,8 @@ use crate::{
     command::{Output, PieceId, StoredPiece},
     dealer::Dealer,
     kind::Bulk,
-    partner::{Upload, push_number},
+    parity::ParityGroup,
+    partner::{Partner, Upload, push_number},
     set::PieceSet,
     shedding::PARTNERS_MIN,
     uplink::{Demand, Place, Rank},
@@ -43,9 +44,9 @@ impl Crowd {
         self.on_news(now, piece.id.flow);
     }
 
-    /// Deals a piece of parity for a local stream, if the ration allows it and enough partners pass
-    /// pieces on. Returns whether it does.
-    pub fn publish_parity(&mut self, now: Time, piece: StoredPiece) -> bool {
+    /// Deals the parity of the last `count` pieces of a local stream, if the ration allows it and
+    /// enough partners pass pieces on. Returns whether it does.
+    pub fn publish_parity(&mut self, now: Time, piece: StoredPiece, count: u8) -> bool {
         let serving = self.partners.values().filter(|partner| partner.serves());
         let Some(flow) = self
             .flows
@@ -61,7 +62,9 @@ impl Crowd {
             return false;
         }
 
-        dealer.publish(now, self.bulk, piece.id.number, 1);
+        let parity = piece.id.number;
+        dealer.publish(now, self.bulk, parity, 1);
+        flow.protected.insert(parity, ParityGroup { parity, count });
         flow.store(self.bulk, piece);
         self.deal(now);
         true
@@ -153,7 +156,13 @@ impl Crowd {
             };
 
             let bytes_of = |number| flow.bytes_of(number);
-            let revealed = dealer.review(now, self.bulk, tag, &self.partners, bytes_of);
+            // A partner that has all data pieces of a group never requests its parity.
+            let has = |partner: &Partner, number| {
+                let offers = |number| partner.offers(PieceId { flow: tag, number });
+                let group = flow.protected.get(&number);
+                offers(number) || group.is_some_and(|group| group.data().all(offers))
+            };
+            let revealed = dealer.review(now, self.bulk, &self.partners, has, bytes_of);
             flow.news.extend(revealed);
 
             let is_dealing = self.bulk.is_file() && dealer.is_dealing(now);

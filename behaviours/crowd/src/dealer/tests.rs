@@ -56,6 +56,7 @@ impl Table {
             let announcement = Announcement {
                 offers: PieceSet::of_run(numbers.clone()),
                 wanted: 0..1_000,
+                groups: Vec::new(),
             };
             let partner = self.partners.get_mut(&peer).unwrap();
             partner.announcements.insert(FLOW, (0, announcement));
@@ -87,7 +88,8 @@ impl Table {
     fn review_after(&mut self, ms: u64) -> Vec<u64> {
         self.now = self.now + Duration::from_millis(ms);
         let (dealer, partners) = (&mut self.dealer, &self.partners);
-        dealer.review(self.now, self.bulk, FLOW, partners, |_| PIECE_BYTES)
+        let has = |partner: &Partner, number| partner.offers(PieceId { flow: FLOW, number });
+        dealer.review(self.now, self.bulk, partners, has, |_| PIECE_BYTES)
     }
 
     fn offers(&self, number: u64, is_needy: bool) -> bool {

@@ -1,9 +1,10 @@
 //! The pieces that this node holds of one stream, and which of them is unpacked next.
 
-use std::{collections::BTreeMap, ops::Range, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use opus_core::Time;
+use opus_crowd::ParityGroup;
 
 use super::packer::{self, Packer};
 use crate::bulk::piece;
@@ -34,11 +35,14 @@ pub(super) struct HeldPiece {
 
 impl HeldPiece {
     /// The pieces that this one protects, if it is parity and has this `number`.
-    pub(super) fn group(&self, number: u64) -> Option<Range<u64>> {
-        let count = piece::content(&self.frame)
+    pub(super) fn group(&self, number: u64) -> Option<ParityGroup> {
+        let &count = piece::content(&self.frame)
             .first()
             .filter(|_| self.is_parity)?;
-        Some(number.checked_sub((*count).into())?..number)
+        Some(ParityGroup {
+            parity: number,
+            count,
+        })
     }
 }
 

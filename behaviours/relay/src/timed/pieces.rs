@@ -249,9 +249,8 @@ impl Timed {
         };
 
         let (now, stored) = (ctx.now, self.stored(number, &piece));
-        if ctx
-            .crowd()
-            .is_some_and(|crowd| crowd.publish_parity(now, stored))
+        if let (Some(crowd), Some(group)) = (ctx.crowd(), piece.group(number))
+            && crowd.publish_parity(now, stored, group.count)
         {
             self.publish(ctx, number, piece);
         }
@@ -344,7 +343,7 @@ impl Timed {
         let pieces = self.pieces.as_ref()?;
         let mut later = pieces.held.range(number..=number + GROUP_MAX as u64);
         let (&end, parity) = later.find(|(_, piece)| piece.is_parity)?;
-        let (content, group) = (piece::content(&parity.frame), parity.group(end)?);
+        let (content, group) = (piece::content(&parity.frame), parity.group(end)?.data());
 
         let mut missing = group
             .clone()

@@ -8,8 +8,8 @@ use std::{
 
 use opus_core::{NodeId, Seed, Time, testing::Draw};
 use opus_crowd::{
-    Announcement, Bulk, Crowd, Feeding, FlowNote, Message, Output, PartnerCandidate, PartnerStep,
-    PieceId, PieceSet, Standing, StoredPiece,
+    Announcement, Bulk, Crowd, Feeding, FlowNote, Message, Output, ParityGroup, PartnerCandidate,
+    PartnerStep, PieceId, PieceSet, Standing, StoredPiece,
 };
 
 use crate::drive;
@@ -122,7 +122,7 @@ impl CrowdUnderTest {
         };
 
         if draw.share(2) {
-            self.crowd.publish_parity(self.now, piece);
+            self.crowd.publish_parity(self.now, piece, draw.any());
         } else {
             let copies = 1 + draw.below(3) as usize;
             self.crowd.publish(self.now, piece, copies);
@@ -245,6 +245,10 @@ fn note(draw: &mut Draw<'_>, flow: u64, first: u64) -> FlowNote {
             (0..draw.below(6)).map(|_| number(draw, first)).collect()
         },
         wanted: range(draw, first),
+        groups: Vec::from_iter(draw.maybe(|draw| ParityGroup {
+            parity: number(draw, first),
+            count: draw.any(),
+        })),
     });
 
     FlowNote {

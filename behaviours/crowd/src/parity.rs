@@ -1,0 +1,49 @@
+//! The parity of a stream: any one piece of a group follows from the others, so a member requests
+//! one piece fewer.
+
+use std::ops::{Range, RangeInclusive};
+
+/// A piece of parity, and the data pieces just before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ParityGroup {
+    /// The number of the parity.
+    pub parity: u64,
+    /// The count of data pieces.
+    pub count: u8,
+}
+
+impl ParityGroup {
+    /// The numbers of the data pieces.
+    pub const fn data(self) -> Range<u64> {
+        self.parity.saturating_sub(self.count as u64)..self.parity
+    }
+
+    /// Whether piece `number` follows from the group's other pieces, given those that a node `has`.
+    pub(crate) fn yields(self, number: u64, has: impl Fn(u64) -> bool) -> bool {
+        let mut pieces = self.pieces();
+        pieces.contains(&number) && pieces.all(|other| other == number || has(other))
+    }
+
+    const fn pieces(self) -> RangeInclusive<u64> {
+        self.data().start..=self.parity
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn group_yields_only_its_single_missing_piece() {
+        let group = ParityGroup {
+            parity: 13,
+            count: 3,
+        };
+
+        for missing in 9..15 {
+            let yields = group.yields(missing, |number| number != missing);
+            assert_eq!(yields, (10..=13).contains(&missing), "{missing}");
+        }
+        assert!(!group.yields(12, |number| number < 12));
+    }
+}
