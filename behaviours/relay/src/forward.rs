@@ -478,7 +478,7 @@ impl Forward {
         slot: u16,
         act: impl FnOnce(&mut OpenOverlay, &mut Ctx<'_>) -> R,
     ) -> Option<R> {
-        let piece_rate = self.piece_rate();
+        let piece_rate = self.line.piece_rate();
         let overlay = self.overlays.get_mut(slot as usize)?.as_mut()?;
         let mut partners = overlay.partners.take();
         let mut ctx = Ctx {

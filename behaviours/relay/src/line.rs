@@ -39,6 +39,8 @@ const IDLE_AFTER: Duration = Duration::from_secs(3);
 const OTHER_RATE_MIN: u64 = 32_000;
 /// A queue that jitter does not explain, and that even a short buffer holds.
 const QUEUE_EVIDENT: Duration = Duration::from_millis(15);
+/// The rate that is presumed of a line that has never been full, bytes per second: 12 Mbit/s.
+const RATE_PRESUMED: u64 = 1_500_000;
 /// Duration of a trial. The pace can grow fiftyfold in this time.
 const TRIAL_TIME: Duration = Duration::from_secs(4);
 /// The same for a trial that has found a queue but not the rate. A lower rate takes more samples.
@@ -116,6 +118,19 @@ struct OtherTraffic {
 impl LineMeter {
     pub(crate) fn estimate(&self) -> LineEstimate {
         self.estimator.estimate()
+    }
+
+    /// The rate at which the line takes pieces, bytes per second.
+    pub(crate) fn piece_rate(&self) -> u64 {
+        let estimate = self.estimate();
+        if estimate.is_measured {
+            estimate.bytes_per_s
+        } else if self.estimator.was_measured() {
+            // One high sample does not turn a slow line into a fast one.
+            estimate.bytes_per_s / 4 * 5
+        } else {
+            RATE_PRESUMED.max(2 * estimate.bytes_per_s)
+        }
     }
 
     /// The rate up to which work for others may fill the line, bytes per second.
@@ -216,6 +231,7 @@ impl LineMeter {
     ) {
         let has_backlog = peers.get(at).has_frames() || self.pads(at);
         let is_ordered = peers.get(at).has_ordered() || self.pads(at);
+        let held_up = self.held_up(now, peers, at);
         let Some(link) = peers.link_mut(at) else {
             return;
         };
@@ -254,7 +270,8 @@ impl LineMeter {
             // A large window takes a whole burst. Without a queue, loss may be what delays it.
             observation.has_backlog |= transport_waits && observation.is_congested;
             let waiting = self.links.iter().filter(|&&at| waits_for_path(peers, at));
-            observation.waiting = waiting.count();
+            observation.waiting = waiting.count().max(held_up);
+            observation.has_backlog |= held_up > 1;
             let is_drained = !has_backlog && links().all(LineLink::is_drained);
             self.estimator
                 .on_acked(now, observation, is_drained.then_some(round_trip));
@@ -353,6 +370,21 @@ impl LineMeter {
         }
     }
 
+    /// The number of links whose frames wait in the transports, if the reporting one is among them.
+    ///
+    /// Partners get a few pieces each. These fill no window, and leave no link as a witness.
+    fn held_up(&self, now: Time, peers: &Peers, reporting: PeerIndex) -> usize {
+        let is_held_up = |at| {
+            peers
+                .link(at)
+                .is_some_and(|link| link.is_held_up(now) && is_strained(link))
+        };
+        if !is_held_up(reporting) {
+            return 0;
+        }
+        self.links.iter().filter(|&&at| is_held_up(at)).count()
+    }
+
     /// Whether traffic without reports needs a measurement. It may be low only because of the pace.
     fn has_other_traffic(&self) -> bool {
         self.other.rate()
@@ -384,13 +416,13 @@ impl LineMeter {
 
 /// Whether frames wait for `at`, and not merely for a slow reader or for the repair of random loss.
 fn waits_for_path(peers: &Peers, at: PeerIndex) -> bool {
-    let is_strained = |link: &LineLink| {
-        link.path
-            .as_ref()
-            .is_none_or(|path| path.counts.is_strained)
-    };
-
     peers.link(at).is_some_and(is_strained) && peers.get(at).has_frames()
+}
+
+fn is_strained(link: &LineLink) -> bool {
+    link.path
+        .as_ref()
+        .is_none_or(|path| path.counts.is_strained)
 }
 
 impl OtherTraffic {

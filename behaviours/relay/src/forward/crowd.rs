@@ -23,8 +23,6 @@ use crate::{
     peer::{PeerIndex, PendingControl},
 };
 
-/// The rate that is presumed of a line that has never been full, bytes per second: 12 Mbit/s.
-const RATE_PRESUMED: u64 = 1_500_000;
 /// Maximum control frames in a link's queue when a stranger is refused. Overflow: it times out.
 const CONTROL_MAX: usize = 64;
 
@@ -252,16 +250,6 @@ impl Forward {
             let piece = self.crowd_at(pending.slot)?.uploads(link.id).next()?;
             Some(piece.flow)
         })
-    }
-
-    /// The rate at which the line takes pieces, bytes per second.
-    pub(super) fn piece_rate(&self) -> u64 {
-        let estimate = self.line.estimate();
-        if estimate.is_measured {
-            estimate.bytes_per_s
-        } else {
-            RATE_PRESUMED.max(2 * estimate.bytes_per_s)
-        }
     }
 
     fn on_crowd_message(

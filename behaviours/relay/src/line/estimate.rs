@@ -107,6 +107,8 @@ pub(super) struct Estimator {
     full_rate: Option<u64>,
     /// The rate at which the line was last measured.
     measured_rate: u64,
+    /// Whether the line has been full in this run.
+    was_measured: bool,
     confirmed_until: Time,
     full_until: Time,
     cut_at: Option<Time>,
@@ -193,6 +195,10 @@ impl Estimator {
         let EarlierRate { rate, kept_until } = self.earlier;
         let earlier = if now < kept_until { rate } else { 0 };
         self.estimate.bytes_per_s.max(earlier)
+    }
+
+    pub(super) const fn was_measured(&self) -> bool {
+        self.was_measured
     }
 
     pub(super) const fn acked(&self) -> u64 {
@@ -427,6 +433,7 @@ impl Estimator {
 
     fn measure(&mut self, now: Time, bytes_per_s: u64) {
         self.measured_rate = bytes_per_s;
+        self.was_measured = true;
         self.estimate = LineEstimate {
             bytes_per_s: bytes_per_s.max(1),
             is_measured: true,

@@ -32,6 +32,8 @@ const WINDOW_FIRST: u64 = 256 << 10;
 const WINDOW_MAX: u64 = 32 << 20;
 /// The window grows below the first of these waits in the transport, and shrinks above the second.
 const BACKLOG: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(150));
+/// A crowd queues no more than this at a line whose rate it knows.
+const HELD_UP_AFTER: Duration = Duration::from_millis(250);
 /// At 5 % loss, one packet of a large window needs this many repairs.
 const REPAIRS: u32 = 3;
 
@@ -231,9 +233,8 @@ impl LineLink {
         self.backlog = queueing.min(observed).saturating_sub(line);
 
         // Ordered frames also wait at the receiver, until all earlier packets are repaired.
-        let is_lossy = self.path.as_ref().is_some_and(|path| path.counts.is_lossy);
-        let repairs = if is_ordered && is_lossy {
-            REPAIRS * self.round_trip()
+        let repairs = if is_ordered {
+            self.repair_time()
         } else {
             Duration::ZERO
         };
@@ -272,6 +273,14 @@ impl LineLink {
         self.backlog >= BACKLOG.0
     }
 
+    /// Whether frames have waited in the transport for longer than a repair explains.
+    pub(crate) fn is_held_up(&self, now: Time) -> bool {
+        let silence = self.written_at.map_or(Duration::ZERO, |at| now - at);
+        let wait = silence.saturating_sub(self.round_trip()).max(self.backlog);
+        let is_late = wait > HELD_UP_AFTER + self.repair_time();
+        self.answers() && !self.is_drained() && is_late
+    }
+
     /// The least round trip.
     pub(crate) fn round_trip(&self) -> Duration {
         Duration::from_micros(self.round_trip.least().into()).min(QUIET)
@@ -300,5 +309,49 @@ impl LineLink {
     /// Whether queries on this link wait behind no frames of their own.
     pub(crate) fn is_witness(&self, now: Time) -> bool {
         !self.carries_frames(now)
+    }
+
+    /// The longest usual wait for lost packets.
+    fn repair_time(&self) -> Duration {
+        let is_lossy = self.path.as_ref().is_some_and(|path| path.counts.is_lossy);
+        u32::from(is_lossy) * REPAIRS * self.round_trip()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A link with a round trip of 100 ms, on which a piece has left at time zero.
+    fn link_with_piece() -> LineLink {
+        let mut link = LineLink::new();
+        let report = Report {
+            acked: 0,
+            there_us: 50_000,
+            back_us: 50_000,
+        };
+        link.on_report(Time::ZERO, report, Duration::ZERO, false);
+        link.on_written(Time::ZERO, 60_000);
+        link
+    }
+
+    #[test]
+    fn unacknowledged_piece_is_held_up_after_its_round_trip() {
+        let link = link_with_piece();
+        assert!(!link.is_held_up(Time::from_millis(300)));
+        assert!(link.is_held_up(Time::from_millis(400)));
+    }
+
+    #[test]
+    fn repair_of_lost_packets_holds_nothing_up() {
+        let mut link = link_with_piece();
+        link.set_path(
+            Time::ZERO,
+            PathCounts {
+                is_lossy: true,
+                ..PathCounts::default()
+            },
+        );
+        assert!(!link.is_held_up(Time::from_millis(600)));
     }
 }
