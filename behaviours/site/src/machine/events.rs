@@ -376,7 +376,7 @@ impl Site {
 
     fn on_shed(&mut self, now: Time, overlay: OverlayId, is_shed: bool) {
         self.if_member(overlay, |member, _| {
-            member.delivery.target.set_starved(now, is_shed);
+            member.delivery.target.set_shed(now, is_shed);
         });
         if is_shed {
             let what = "loses frames: the members' uplinks cannot feed everyone";

@@ -20,6 +20,7 @@ pub(crate) struct TargetWatch {
     missing_since: Time,
     missed_at: Option<Time>,
     starved_since: Option<Time>,
+    shed_since: Option<Time>,
     is_failing: bool,
 }
 
@@ -50,6 +51,11 @@ impl TargetWatch {
         self.starved_since = is_starved.then(|| self.starved_since.unwrap_or(now));
     }
 
+    /// The same for the partners, whose verdict a new parent does not change.
+    pub(crate) fn set_shed(&mut self, now: Time, is_shed: bool) {
+        self.shed_since = is_shed.then(|| self.shed_since.unwrap_or(now));
+    }
+
     /// Judges the window against `target`. Returns whether [`Self::is_failing`] has changed.
     pub(crate) fn review(&mut self, now: Time, target: f64) -> bool {
         let target = if target > 0.0 { target } else { TARGET_UNSET };
@@ -59,7 +65,8 @@ impl TargetWatch {
             .missed_at
             .is_some_and(|at| now.since(at) <= EDGE && at.since(self.missing_since) >= WINDOW);
         let is_failing = (is_lasting && missed as f64 > (1.0 - target) * due as f64)
-            || self.starved_since.is_some_and(|at| now.since(at) >= WINDOW);
+            || self.starved_since.is_some_and(|at| now.since(at) >= WINDOW)
+            || self.shed_since.is_some_and(|at| now.since(at) >= WINDOW);
         std::mem::replace(&mut self.is_failing, is_failing) != is_failing
     }
 
@@ -95,6 +102,14 @@ mod tests {
     fn an_outage_and_misses_within_the_target_pass() {
         assert!(failing(|second| 100 * u64::from((10..20).contains(&second))).is_empty());
         assert!(failing(|second| second % 2).is_empty());
+    }
+
+    #[test]
+    fn shed_member_fails_although_its_parent_feeds_it() {
+        let mut watch = TargetWatch::default();
+        watch.set_shed(Time::ZERO, true);
+        watch.set_starved(Time::from_secs(5), false);
+        assert!(watch.review(Time::from_secs(15), 1.0) && watch.is_failing());
     }
 
     #[test]

@@ -21,8 +21,8 @@ pub(super) struct Life {
     pub(super) started: Time,
     pub(super) death: Option<Death>,
     pub(super) misconduct: Option<Misconduct>,
-    /// Whether its node has reported a cause of missing frames in the measured time.
-    pub(super) was_told: bool,
+    /// The measured segments at whose time its node reported a cause of missing frames.
+    pub(super) told: usize,
 }
 
 /// The end of a node.

@@ -34,7 +34,8 @@ pub struct LiveOutcome {
     pub never: f64,
     /// Fraction of the relays that got 99 % of their segments.
     pub whole: f64,
-    /// Relays that got less than half of their segments, and whose node never reported a cause.
+    /// Relays that got less than half of their segments, and whose node reported no cause for over
+    /// 23 s of that time.
     pub untold: usize,
     /// Bytes of all frames, also control frames, for each byte that reached a program.
     pub sent_per_needed: f64,

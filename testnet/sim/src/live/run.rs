@@ -27,6 +27,8 @@ use crate::{
 
 /// Payload of a full frame.
 const FRAME_BYTES: usize = 60_000;
+/// A loss shows at its deadline of up to 8 s, and a node reports losses that last 15 s.
+const REPORT_LAG_S: f64 = 23.0;
 /// A line that slows down twice keeps this rate, bytes per second: 500 kbit/s.
 const RATE_MIN: u32 = 62_500;
 /// A relay with less than this part of the segments must report it.
@@ -317,7 +319,7 @@ impl<'a> Run<'a> {
             started: now,
             death: None,
             misconduct,
-            was_told: false,
+            told: 0,
         });
         self.schedule(now + delay, Action::Attach(node));
     }
@@ -469,19 +471,22 @@ impl<'a> Run<'a> {
     fn note_told(&mut self) {
         for (node, host) in self.driver.hosts() {
             let site = host.node.site();
-            self.audience.lives[node].was_told |=
+            let is_told =
                 site.obstacle(self.overlay).is_some() || !site.missed_targets().is_empty();
+            self.audience.lives[node].told += usize::from(is_told);
         }
     }
 
-    /// The living relays that lack most measured segments, and whose node never reported a cause.
+    /// See [`LiveOutcome::untold`].
     fn untold(&self) -> usize {
-        let is_told = |node| !self.driver.is_running(node) || self.audience.lives[node].was_told;
-        let shares = self.audience.shares(at_s(self.world.measured_s));
-        let starved = shares
-            .into_iter()
-            .filter(|&(_, share)| share < STARVED_BELOW);
-        starved.filter(|&(node, _)| !is_told(node)).count()
+        let world = self.world;
+        let is_untold = |&(node, share): &(usize, f64)| {
+            let lost_s = (1.0 - share) * f64::from(world.duration_s - world.measured_s);
+            let told_s = self.audience.lives[node].told as f64 * world.segment_s;
+            share < STARVED_BELOW && told_s + REPORT_LAG_S < lost_s && self.driver.is_running(node)
+        };
+        let shares = self.audience.shares(at_s(world.measured_s));
+        shares.into_iter().filter(is_untold).count()
     }
 
     /// The frames of all nodes, relative to the payload that has reached programs.
