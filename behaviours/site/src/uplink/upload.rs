@@ -39,6 +39,9 @@ const YIELD_FROM: u64 = 89;
 /// Time between two such children: the overlay's heartbeat interval.
 const YIELD_EVERY: Duration = Duration::from_secs(2);
 
+/// Pieces may return within this time, as after an outage of their source.
+const PIECES_PAUSE_MAX: Duration = Duration::from_secs(30);
+
 /// A member has at most 255 children, of which 15 are in its slots.
 const GUESTS_MAX: u8 = 240;
 
@@ -56,6 +59,7 @@ pub(crate) struct Upload {
     /// Bytes per second that the trees leave for plans; `None`: no limit, or no tree.
     spare: Option<u64>,
     line: LineWatch,
+    trials_from: Time,
     /// The total of [`Traffic::served`] at the last sample.
     served: u64,
     /// Whether a stream that flows would gain from a higher estimate of the line.
@@ -82,8 +86,11 @@ impl Upload {
     ) {
         self.line.update(&mut ctx.line, traffic.line);
         // Pieces measure the line by using it, and padding would only delay them.
+        if !traffic.fetching.is_empty() {
+            self.trials_from = now + PIECES_PAUSE_MAX;
+        }
         if ctx.policy.restraint == Restraint::None
-            && traffic.fetching.is_empty()
+            && self.trials_from <= now
             && let Some(trial) = self.line.poll_trial(now, self.wants_more)
         {
             ctx.relay(opus_relay::Command::Line(trial));
