@@ -20,6 +20,7 @@ use crate::{
     kind::Bulk,
     parity::ParityGroup,
     partner::Partner,
+    rank::Rank,
     search::PartnerSearch,
     shedding::Shedding,
     uplink::CrowdUplink,
@@ -28,8 +29,6 @@ use crate::{
 
 /// Interval of the work on partnerships.
 const UPKEEP_INTERVAL: Duration = Duration::from_millis(500);
-/// A pressed node replaces its worst partner this soon.
-const PRESSED_ROTATION: Duration = Duration::from_secs(1);
 
 /// One node's part in the crowd of one overlay. See the [crate documentation](crate).
 ///
@@ -88,6 +87,7 @@ impl Crowd {
                 is_alone: true,
                 is_stalled: false,
                 feeding: Feeding::Fed,
+                grade: CrowdUplink::IDLE.grade(),
             },
             lends: true,
             neighbours: BTreeSet::new(),
@@ -103,6 +103,9 @@ impl Crowd {
     /// Sets the rate at which this node can upload pieces, in bytes per second.
     pub fn set_rate(&mut self, bytes_per_s: u64) {
         self.uplink.set_rate(bytes_per_s);
+
+        // The partners learn it with their next message.
+        self.standing.grade = self.uplink.grade();
     }
 
     /// Sets whether the owner lets this node serve the pieces of other nodes. Initially it does.
@@ -297,8 +300,8 @@ impl Crowd {
         }
 
         let (was_shed, was_assisting) = (self.shedding.is_shed(), self.shedding.is_assisting());
-        let serving = self.partners.values().filter(|partner| partner.serves());
-        if !self.shedding.review(now, serving.count(), &mut self.rng) {
+        let rank = Rank::among(self.me, self.standing, self.rivals());
+        if !self.shedding.review(now, rank, &mut self.rng) {
             return;
         }
 
@@ -311,11 +314,6 @@ impl Crowd {
             flow.skip_offered(ends.filter(|_| has_returned).collect());
         }
 
-        // Other partners may have the upload that these lack.
-        if self.shedding.is_pressed() {
-            self.timers.rotate_at = self.timers.rotate_at.min(now + PRESSED_ROTATION);
-        }
-
         self.set_standing(Standing {
             feeding: self.shedding.feeding(),
             ..self.standing
@@ -323,6 +321,15 @@ impl Crowd {
         if self.shedding.is_shed() != was_shed {
             self.outputs.push_back(Output::Shed(!was_shed));
         }
+    }
+
+    /// The partners that compete for pieces.
+    fn rivals(&self) -> impl Iterator<Item = (NodeId, Standing)> {
+        let members = self
+            .partners
+            .iter()
+            .filter(|&(&peer, _)| !self.is_source(peer));
+        members.filter_map(|(&peer, partner)| Some((peer, partner.standing?)))
     }
 
     /// An owner's policy does not restrict the node's own pieces.

@@ -15,21 +15,23 @@ use crate::{
     command::PieceId, kind::Bulk, partner::Partner, ration::Ration, set::PieceSet, window::Window,
 };
 
-/// A stream is dealt to this many partners: one for each piece of a segment, and for its parity.
-const HANDS_MAX: usize = 14;
 /// The echo time that is assumed at first.
 const ECHO_ASSUMED: Duration = Duration::from_millis(600);
 /// A piece is dealt again after one and a half usual echo times, plus this.
 const ECHO_MARGIN: Duration = Duration::from_millis(200);
 /// A partner whose piece of a file had no echo gets no further ones for this long.
 const FILE_REST: Duration = Duration::from_secs(5);
-/// In a stream, it rests for this many of its echo times, which double with each missing echo up
-/// to the second value. One late echo thus costs a good partner little.
-const REST_ECHOES: u32 = 5;
+/// A partner's echo time counts half after this time without a piece.
+const ECHO_FADING: Duration = Duration::from_secs(30);
+/// An echo time doubles with each missing echo, up to this.
 const ECHO_MAX: Duration = Duration::from_secs(60);
 /// Without any echo, the source's own line may be down. Repeats then leave this many pieces of the
 /// ration for its return.
 const OUTAGE_SPARE: usize = 3;
+/// See [`crate::Standing::grade`].
+const GRADES_PER_DOUBLING: u8 = 2;
+/// A line of this grade, about 4 Mbit/s, passes a piece on soon enough for any crowd.
+const GRADE_AMPLE: u8 = 38;
 const DEPARTED_MAX: usize = 256;
 /// Differences between echo times below this are noise.
 const ECHO_NOISE: Duration = Duration::from_millis(100);
@@ -52,8 +54,8 @@ pub(crate) struct Dealer {
     hidden: BTreeMap<u64, Time>,
     /// One entry for each partner that was dealt a piece.
     hands: BTreeMap<NodeId, Hand>,
-    /// The end of the rest of former partners, at most [`DEPARTED_MAX`]. Overflow: it is forgotten.
-    departed: BTreeMap<NodeId, Time>,
+    /// The records of former partners, at most [`DEPARTED_MAX`]. Overflow: the best is forgotten.
+    departed: BTreeMap<NodeId, Hand>,
     usual_echo: Duration,
     echoed_at: Option<Time>,
     last_hand: NodeId,
@@ -77,6 +79,8 @@ struct Deal {
     given: BTreeSet<NodeId>,
     latest: NodeId,
     at: Time,
+    /// The echo time of `latest` then. Pieces that fail together thus double it only once.
+    echo: Duration,
     /// Of a file: the bytes that occupy the window of `latest` until it announces the piece.
     unconfirmed_bytes: Option<usize>,
     repeats: usize,
@@ -86,6 +90,8 @@ struct Deal {
 #[derive(Debug)]
 struct Hand {
     echo: Duration,
+    dealt_at: Time,
+    /// Only files use the rest and the window.
     rests_until: Time,
     window: Window,
 }
@@ -132,12 +138,16 @@ impl Dealer {
     }
 
     pub(crate) fn on_partner_gone(&mut self, now: Time, peer: NodeId) {
-        // A rest outlasts the partnership, or a new greeting would end it.
-        self.departed.retain(|_, until| now < *until);
-        let rest = self.hands.remove(&peer).map(|hand| hand.rests_until);
-        if let Some(until) = rest.filter(|&until| now < until && self.departed.len() < DEPARTED_MAX)
+        // A bad record outlasts the partnership, or a new greeting would clear it.
+        self.departed.extend(self.hands.remove_entry(&peer));
+        if self.departed.len() > DEPARTED_MAX
+            && let Some(best) = self
+                .departed
+                .keys()
+                .copied()
+                .min_by_key(|&former| self.expected_echo(now, former))
         {
-            self.departed.insert(peer, until);
+            self.departed.remove(&best);
         }
 
         for deal in self.watched.values_mut().filter(|deal| deal.latest == peer) {
@@ -166,7 +176,8 @@ impl Dealer {
         self.next_in_turn(partners.iter().filter(is_fit).map(|(&peer, _)| peer))
     }
 
-    /// The next partner in turn for a piece of a stream, among those with the earliest echoes.
+    /// The partner for a piece of a stream: the one whose echo should come first, behind its open
+    /// pieces. Only relative times count, so pieces stay spread out even if all echoes are late.
     pub(crate) fn hand_for_stream(
         &self,
         now: Time,
@@ -177,25 +188,24 @@ impl Dealer {
         let free = partners.iter().filter(|(peer, _)| !given.contains(peer));
         let serving = free.clone().filter(|(_, partner)| partner.serves());
 
-        // The weakest lines assist, and a piece that starts there is late for everybody.
-        let has_fed = serving.clone().any(|(_, partner)| !partner.is_shed());
-        let mut hands: Vec<_> = serving
-            .filter(|(_, partner)| !has_fed || !partner.is_shed())
-            .map(|(&peer, _)| (self.merit(now, peer), peer))
-            .collect();
-        hands.sort_unstable();
+        let grade_min = grade_min(
+            serving
+                .clone()
+                .map(|(_, partner)| partner.grade())
+                .collect(),
+        );
+        let hands = serving.filter(|(_, partner)| partner.grade() >= grade_min);
+        let cost = |&peer: &NodeId| {
+            let open = self.watched.values().filter(|deal| deal.latest == peer);
+            let echo = self.expected_echo(now, peer) + ECHO_NOISE;
+            echo.as_micros() * (1 + open.count() as u128)
+        };
 
-        let Some(&((is_best_resting, _), _)) = hands.first() else {
+        hands.map(|(&peer, _)| peer).min_by_key(cost).or_else(|| {
             // Nobody passes pieces on, so the same members must get them all.
             let members = free.filter(|(_, partner)| partner.standing.is_some());
-            return members.map(|(&peer, _)| peer).min_by_key(NodeId::folded);
-        };
-        hands.retain(|&((is_resting, _), _)| is_resting == is_best_resting);
-        hands.truncate(HANDS_MAX);
-
-        let ((_, median), _) = hands[(hands.len() - 1) / 2];
-        hands.retain(|&((_, echo), _)| echo <= median * 3 / 2 + ECHO_NOISE);
-        self.next_in_turn(hands.into_iter().map(|(_, peer)| peer))
+            members.map(|(&peer, _)| peer).min_by_key(NodeId::folded)
+        })
     }
 
     /// Records that `peer` gets a copy of the undealt piece `number`.
@@ -219,11 +229,15 @@ impl Dealer {
 
         let earlier = self.stop_watching(number);
         let unconfirmed_bytes = bulk.is_file().then_some(bytes);
-        self.hand(peer).window.take(unconfirmed_bytes.unwrap_or(0));
+        let hand = self.hand(now, peer);
+        hand.dealt_at = now;
+        hand.window.take(unconfirmed_bytes.unwrap_or(0));
+
         let deal = Deal {
             given,
             latest: peer,
             at: now,
+            echo: hand.echo,
             unconfirmed_bytes,
             repeats: earlier.map_or(0, |deal| deal.repeats),
         };
@@ -281,7 +295,7 @@ impl Dealer {
                     continue;
                 }
                 self.stop_watching(number);
-                self.on_echo(now, bulk, peer, took);
+                self.on_echo(now, peer, took);
             } else if took >= self.patience(bulk) || !partners.contains_key(&peer) {
                 silent.push(number);
             } else {
@@ -330,16 +344,13 @@ impl Dealer {
         }
     }
 
-    fn on_echo(&mut self, now: Time, bulk: Bulk, peer: NodeId, took: Duration) {
+    fn on_echo(&mut self, now: Time, peer: NodeId, took: Duration) {
         self.echoed_at = Some(now);
         self.usual_echo = (15 * self.usual_echo + took) / 16;
 
-        // After an outage of the source all partners rest, and only an echo tells them apart.
+        // After an outage of the source all records are bad, and one echo must mend each.
         if let Some(hand) = self.hands.get_mut(&peer) {
-            hand.echo = (3 * hand.echo + took) / 4;
-            if !bulk.is_file() {
-                hand.rests_until = Time::ZERO;
-            }
+            hand.echo = (3 * hand.echo.min(2 * self.usual_echo) + took) / 4;
         }
     }
 
@@ -351,13 +362,8 @@ impl Dealer {
         self.usual_echo = (15 * self.usual_echo + now.since(deal.at)) / 16;
 
         if let Some(hand) = self.hands.get_mut(&deal.latest) {
-            hand.echo = ECHO_MAX.min(2 * hand.echo.max(now.since(deal.at)));
-            hand.rests_until = now
-                + if bulk.is_file() {
-                    FILE_REST
-                } else {
-                    REST_ECHOES * hand.echo
-                };
+            hand.echo = ECHO_MAX.min(2 * deal.echo.max(now.since(deal.at)));
+            hand.rests_until = now + FILE_REST;
             hand.window.collapse();
         }
 
@@ -395,17 +401,23 @@ impl Dealer {
         }
     }
 
-    /// Whether `peer` rests, and its echo time. An untried partner counts as somewhat slow.
-    fn merit(&self, now: Time, peer: NodeId) -> (bool, Duration) {
-        let known = |hand: &Hand| (now < hand.rests_until, hand.echo);
-        let has_left = self.departed.get(&peer).is_some_and(|&until| now < until);
-        let untried = (has_left, self.usual_echo * 5 / 4);
-        self.hands.get(&peer).map_or(untried, known)
+    /// An untried partner counts as somewhat slow. A bad record fades to the same value while the
+    /// partner gets no piece, so it is tried again with a single one.
+    fn expected_echo(&self, now: Time, peer: NodeId) -> Duration {
+        let untried = self.usual_echo * 5 / 4;
+        let Some(hand) = self.hands.get(&peer).or_else(|| self.departed.get(&peer)) else {
+            return untried;
+        };
+
+        let fading = 1.0 + now.since(hand.dealt_at).div_duration_f64(ECHO_FADING);
+        hand.echo.div_f64(fading).max(untried).min(hand.echo)
     }
 
-    fn hand(&mut self, peer: NodeId) -> &mut Hand {
+    fn hand(&mut self, now: Time, peer: NodeId) -> &mut Hand {
+        let former = self.departed.remove(&peer);
         self.hands.entry(peer).or_insert(Hand {
-            echo: self.usual_echo,
+            echo: former.map_or(self.usual_echo, |hand| hand.echo),
+            dealt_at: now,
             rests_until: Time::ZERO,
             window: Window::INITIAL,
         })
@@ -416,6 +428,16 @@ impl Dealer {
     }
 }
 
+/// The lowest grade of a first receiver, since a piece that starts on a slow line is late for all.
+/// It is half the rate of the best fifth of the `grades`, which a few liars cannot raise.
+fn grade_min(mut grades: Vec<u8>) -> u8 {
+    grades.sort_unstable();
+    let strong = grades.iter().rev().nth((grades.len() / 5).max(1));
+    strong.map_or(0, |grade| {
+        grade.saturating_sub(GRADES_PER_DOUBLING).min(GRADE_AMPLE)
+    })
+}
+
 /// Whether a quarter of the other serving partners `has` a piece. Fewer could all be lying.
 fn has_echo(
     given: &BTreeSet<NodeId>,
@@ -423,7 +445,8 @@ fn has_echo(
     has: impl Fn(&Partner) -> bool,
 ) -> bool {
     let others = partners.iter();
-    let others = others.filter(|(peer, partner)| partner.serves() && !given.contains(peer));
+    let others = others
+        .filter(|(peer, partner)| partner.serves() && !partner.is_shed() && !given.contains(peer));
     let quorum = match others.clone().count() {
         count @ 0..=1 => count,
         2..=3 => 1,

@@ -2,7 +2,7 @@
 //!
 //! A member has a few *partners*. It announces its pieces to them, and requests rare ones from
 //! those that have answered fastest. A busy partner refuses at once, and an overdue request goes to
-//! another one. Only delivery counts: no member states its strength or reports on another.
+//! another one. Only delivery counts in that choice, and no member reports on another.
 //!
 //! The source *deals* each piece once, and hides it until it has had time to spread. A piece that
 //! other partners do not announce has no *echo*, and is dealt again. Where the uplinks cannot feed
@@ -29,6 +29,7 @@ mod kind;
 mod parity;
 mod partner;
 mod picker;
+mod rank;
 mod ration;
 mod search;
 mod set;

@@ -143,6 +143,10 @@ impl Partner {
         self.standing.is_some_and(|standing| standing.serves)
     }
 
+    pub(crate) fn grade(&self) -> u8 {
+        self.standing.map_or(0, |standing| standing.grade)
+    }
+
     /// Whether it was shed from a stream, and has only a few pieces.
     pub(crate) fn assists(&self) -> bool {
         self.standing
@@ -151,8 +155,9 @@ impl Partner {
 
     /// Whether it assists or returns.
     pub(crate) fn is_shed(&self) -> bool {
-        self.standing
-            .is_some_and(|standing| standing.feeding != Feeding::Fed)
+        self.standing.is_some_and(|standing| {
+            matches!(standing.feeding, Feeding::Assisting | Feeding::Returning)
+        })
     }
 
     /// Whether it cannot wait for pieces to reach it through other members.

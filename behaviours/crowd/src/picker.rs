@@ -10,12 +10,14 @@ use rand::RngExt;
 use crate::{
     flow::CrowdFlow,
     parity::ParityGroup,
+    rank::Stripe,
     set::{PieceSet, mask},
 };
 
 /// Degrees of rarity. The last one has all pieces with at least that many other holders.
 const DEGREES: usize = 4;
-const RARE_DEGREES: usize = 2;
+/// An assistant could not pass on a piece with more holders often enough.
+const RARE_DEGREES: usize = 3;
 /// The choice within a degree is among this many of its oldest pieces.
 const CHOICES: usize = 16;
 /// A piece with one holder fewer may lie this many pieces further on.
@@ -32,8 +34,8 @@ pub(crate) struct Choice<'a> {
     pub(crate) offers: &'a PieceSet,
     /// The parity among them.
     pub(crate) groups: &'a [ParityGroup],
-    /// Whether only pieces that at most one other partner offers are of use.
-    pub(crate) only_rare: bool,
+    /// Present while the node assists. It then takes only rare pieces of this stripe.
+    pub(crate) stripe: Option<Stripe>,
     /// The offers of the other reliable partners.
     pub(crate) others: &'a [&'a PieceSet],
     /// Pieces in any of these sets are left to other partners.
@@ -63,7 +65,7 @@ impl Choice<'_> {
         };
         let degrees = self.by_rarity((start..end).chain(first..start));
 
-        let useful = if self.only_rare {
+        let useful = if self.stripe.is_some() {
             RARE_DEGREES
         } else {
             DEGREES
@@ -125,6 +127,7 @@ impl Choice<'_> {
 
     fn is_free(&self, number: u64) -> bool {
         !self.flow.requested.contains(&number)
+            && self.stripe.is_none_or(|stripe| stripe.contains(number))
             && !self.overdue.contains(&number)
             && !self.flow.will_rebuild(number, self.groups)
     }
@@ -149,7 +152,7 @@ mod tests {
             offers: &offers.iter().copied().collect(),
             others: &[&other.iter().copied().collect()],
             groups: &[GROUP],
-            only_rare: false,
+            stripe: None,
             spared: &[],
             overdue: &[3],
         };

@@ -1,45 +1,29 @@
 //! Decides whether this node has the upload for another piece, and for whom.
 //!
 //! Transports hide their queues, so the node also computes when its line will be free. A stream is
-//! *overloaded* while partners are refused pieces that they have lacked for long. Partners with
-//! few suppliers then count by their [`Place`], which is alike at all nodes: the same members stay
-//! whole everywhere, instead of all losing a part.
+//! *overloaded* while partners are refused pieces that they have lacked for long. A partner of a
+//! better [`Rank`] may then join a longer queue. The line thus stays busy, and the last partners
+//! get only the upload that the others leave.
 
 use std::time::Duration;
 
 use opus_core::Time;
 
-use crate::kind::Bulk;
+use crate::{kind::Bulk, rank::Rank, wire::Feeding};
 
 /// The rate until the driver states one, bytes per second.
 const RATE_INITIAL: u64 = 1_000_000;
-/// An overload ends when no partner of the cut-off's place or better was refused for this long.
-const OVERLOAD_TIME: Duration = Duration::from_secs(2);
-
-/// How a partner is served while the line is short of upload.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Rank {
-    /// In the order of the requests.
-    Equal,
-    /// By its place, because it has too few suppliers to make way by itself.
-    Ordered(Place),
-    /// Only by an idle line, because it returns after it was shed.
-    Last,
-}
-
-/// A partner's place during an overload. Lower is better.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
-    /// Whether it serves nobody.
-    pub(crate) is_idle: bool,
-    /// From the member's id.
-    pub(crate) lot: u64,
-}
+/// An overload ends this long after its last sign.
+const OVERLOAD_TIME: Duration = Duration::from_secs(8);
+/// In an overload, the last partner may join this part of the usual queue, and the first one a
+/// whole queue more. A shorter queue would run empty between two requests.
+const LAST_QUEUE: f64 = 0.7;
 
 /// A request for a piece, as far as the line is concerned.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Demand {
     pub(crate) bytes: usize,
+    pub(crate) feeding: Feeding,
     pub(crate) rank: Rank,
     /// Whether the piece has used so much of its deadline that a refusal may lose it.
     pub(crate) is_old: bool,
@@ -54,8 +38,7 @@ pub(crate) struct CrowdUplink {
     free_at: Time,
     /// Bytes that the driver has yet to take.
     queued_bytes: usize,
-    /// During an overload: the best place that was refused an old piece, and the overload's end.
-    cut_off: Option<(Place, Time)>,
+    overloaded_until: Time,
 }
 
 impl CrowdUplink {
@@ -63,7 +46,7 @@ impl CrowdUplink {
         rate: RATE_INITIAL,
         free_at: Time::ZERO,
         queued_bytes: 0,
-        cut_off: None,
+        overloaded_until: Time::ZERO,
     };
 
     /// The rate is raised by a quarter, so that the line fills and a low estimate can rise.
@@ -71,27 +54,27 @@ impl CrowdUplink {
         self.rate = bytes_per_s.saturating_add(bytes_per_s / 4).max(1);
     }
 
-    /// Decides on a request. An idle line takes any, except during an overload.
+    /// See [`crate::Standing::grade`].
+    pub(crate) fn grade(&self) -> u8 {
+        u8::try_from(u128::from(self.rate).pow(2).ilog2()).expect("below 128")
+    }
+
+    /// Decides on a request. An idle line takes any.
     pub(crate) fn admits(&mut self, now: Time, bulk: Bulk, demand: Demand) -> bool {
         let (backlog, limit) = (self.backlog(now), bulk.queue_max());
-        let has_room = backlog.is_zero() || backlog + self.time_of(demand.bytes) <= limit;
-        let place = match demand.rank {
-            Rank::Equal => return has_room,
-            Rank::Last => return backlog.is_zero(),
-            Rank::Ordered(place) => place,
+        let allowed = match demand.feeding {
+            Feeding::Returning => Duration::ZERO,
+            // It passes the piece on several times.
+            Feeding::Assisting => 2 * limit,
+            Feeding::Fed | Feeding::Pressed if now < self.overloaded_until => {
+                limit.mul_f64(LAST_QUEUE + demand.rank.lead())
+            }
+            Feeding::Fed | Feeding::Pressed => limit.saturating_sub(self.time_of(demand.bytes)),
         };
 
-        let cut_off = self.cut_off.filter(|&(_, until)| now < until);
-        let is_admitted = match cut_off {
-            None => has_room,
-            Some((cut, _)) if place < cut => backlog <= 2 * limit,
-            Some((cut, _)) if place == cut => backlog <= limit,
-            // Better partners pause after a refusal, and must find the line free when they return.
-            Some(_) => backlog.is_zero() && self.free_at + limit <= now,
-        };
-
-        if !is_admitted && demand.is_old && cut_off.is_none_or(|(cut, _)| place <= cut) {
-            self.cut_off = Some((place, now + OVERLOAD_TIME));
+        let is_admitted = backlog <= allowed;
+        if (!is_admitted && demand.is_old) || demand.feeding != Feeding::Fed {
+            self.overloaded_until = now + OVERLOAD_TIME;
         }
         is_admitted
     }
@@ -123,61 +106,67 @@ mod tests {
         deadline: Duration::from_secs(8),
     };
 
-    /// Requests a piece that takes 100 ms.
-    fn request(uplink: &mut CrowdUplink, ms: u64, lot: u64, is_old: bool) -> bool {
-        let (now, bytes) = (Time::from_millis(ms), 100_000);
-        let demand = Demand {
-            bytes,
-            rank: Rank::Ordered(Place {
-                is_idle: false,
-                lot,
-            }),
-            is_old,
-        };
-        let is_admitted = uplink.admits(now, STREAM, demand);
-        if is_admitted {
-            uplink.on_queued(now, bytes);
-            uplink.on_dequeued(bytes);
+    /// The last partner's request for a piece that takes 100 ms.
+    const LAST: Demand = Demand {
+        bytes: 100_000,
+        feeding: Feeding::Fed,
+        rank: Rank {
+            ahead: 5,
+            behind: 0,
+            is_contested: false,
+        },
+        is_old: false,
+    };
+
+    /// Repeats a request until it is refused, and returns the number of admitted ones.
+    fn admitted(uplink: &mut CrowdUplink, seconds: u64, demand: Demand) -> usize {
+        let (now, mut count) = (Time::from_secs(seconds), 0);
+        while uplink.admits(now, STREAM, demand) {
+            uplink.on_queued(now, demand.bytes);
+            uplink.on_dequeued(demand.bytes);
+            count += 1;
         }
-        is_admitted
+        count
     }
 
     #[test]
     fn busy_line_refuses_and_idle_one_takes_any_piece() {
         let mut uplink = CrowdUplink::IDLE;
-        let answers = [0; 3].map(|ms| request(&mut uplink, ms, 1, false));
-        assert_eq!(answers, [true, true, false]);
+        assert_eq!(admitted(&mut uplink, 0, LAST), 2);
 
         uplink.set_rate(1_000);
-        assert!(request(&mut uplink, 200, 1, false));
+        assert_eq!(admitted(&mut uplink, 1, LAST), 1);
     }
 
     #[test]
     fn returning_member_gets_only_an_idle_line() {
         let mut uplink = CrowdUplink::IDLE;
-        assert!(request(&mut uplink, 0, 1, false));
-
-        let mut admits = |ms, rank| {
-            let demand = Demand {
-                bytes: 100_000,
-                rank,
-                is_old: true,
-            };
-            uplink.admits(Time::from_millis(ms), STREAM, demand)
+        let returning = Demand {
+            feeding: Feeding::Returning,
+            ..LAST
         };
-        assert!(admits(0, Rank::Equal) && !admits(0, Rank::Last));
-        assert!(admits(100, Rank::Last));
+        assert_eq!(admitted(&mut uplink, 0, returning), 1);
+        assert_eq!(admitted(&mut uplink, 0, LAST), 1);
     }
 
     #[test]
     fn overload_serves_better_ranks_until_it_ends() {
         let mut uplink = CrowdUplink::IDLE;
-        while request(&mut uplink, 0, 5, true) {}
+        let first = Demand {
+            rank: Rank::default(),
+            ..LAST
+        };
+        admitted(
+            &mut uplink,
+            0,
+            Demand {
+                is_old: true,
+                ..LAST
+            },
+        );
 
-        assert!(request(&mut uplink, 0, 4, false));
-        assert!(!request(&mut uplink, 300, 6, true));
-        assert!(request(&mut uplink, 300, 5, true));
-        assert!(request(&mut uplink, 2_000, 6, false));
-        assert!(request(&mut uplink, 2_000, 6, false));
+        assert_eq!(admitted(&mut uplink, 1, LAST), 2);
+        assert_eq!(admitted(&mut uplink, 1, first), 3);
+        assert_eq!(admitted(&mut uplink, 10, first), 2);
     }
 }

@@ -5,10 +5,10 @@
 //!
 //! | part | fields |
 //! |---|---|
-//! | message | flags (one byte), serial, with a greeting the age in ms, and notes up to the end |
+//! | message | flags and grade (one byte each), serial, with a greeting the age in ms, and notes |
 //! | note | flow tag, one byte with a bit for each further part, and these parts |
 //! | announcement | ranges (run, wanted) as start and length, first word's index, count, words |
-//! | its parity groups, with bit 4 | count, and each one's number as in a list, and size (one byte) |
+//! | its parity groups (bit 4) | count, and each one's number as in a list, and size (one byte) |
 //! | requests, refusals, cancellations | count, and each number as its XOR with the previous one |
 
 use std::{ops::Range, time::Duration};
@@ -37,6 +37,7 @@ const STALLED: u8 = 16;
 const REPLY: u8 = 32;
 const RETURNING: u8 = 64;
 const ASSISTING: u8 = 128;
+const PRESSED: u8 = RETURNING | ASSISTING;
 /// Among the parts of a note.
 const HAS_GROUPS: u8 = 16;
 
@@ -81,6 +82,9 @@ pub struct Standing {
     pub is_stalled: bool,
     /// Its part in an overload of a stream.
     pub feeding: Feeding,
+    /// Its upload rate, as twice the binary logarithm of bytes per second. A high grade only
+    /// improves its place in an overload.
+    pub grade: u8,
 }
 
 /// A member's part in an overload of a stream.
@@ -89,6 +93,8 @@ pub enum Feeding {
     /// It fetches the whole stream.
     #[default]
     Fed,
+    /// The same, but it has lately been short of upload.
+    Pressed,
     /// It was shed, and fetches only a few pieces to pass them on.
     Assisting,
     /// It tries whether the upload that nobody else needs can feed it again.
@@ -131,6 +137,7 @@ impl Message {
             is_alone: false,
             is_stalled: false,
             feeding: Feeding::Fed,
+            grade: 0,
         },
         notes: Vec::new(),
     };
@@ -148,9 +155,11 @@ impl Message {
                 | flag(self.standing.serves, SERVES)
                 | flag(self.standing.is_alone, ALONE)
                 | flag(self.standing.is_stalled, STALLED)
+                | flag(self.standing.feeding == Feeding::Pressed, PRESSED)
                 | flag(self.standing.feeding == Feeding::Returning, RETURNING)
                 | flag(self.standing.feeding == Feeding::Assisting, ASSISTING),
         );
+        out.push(self.standing.grade);
         put_number(out, self.serial);
         if let PartnerStep::Greeting { age, .. } = self.step {
             put_number(out, u64::try_from(age.as_millis()).unwrap_or(0));
@@ -230,7 +239,7 @@ struct MessageReader<'a>(&'a [u8]);
 
 impl MessageReader<'_> {
     fn message(&mut self) -> Option<Message> {
-        let [flags] = self.take()?;
+        let [flags, grade] = self.take()?;
         let serial = self.number()?;
         let step = if flags & GREETING != 0 {
             let age = Duration::from_millis(self.number()?);
@@ -254,8 +263,10 @@ impl MessageReader<'_> {
                 serves: flags & SERVES != 0,
                 is_alone: flags & ALONE != 0,
                 is_stalled: flags & STALLED != 0,
+                grade,
                 feeding: match flags & (RETURNING | ASSISTING) {
                     0 => Feeding::Fed,
+                    PRESSED => Feeding::Pressed,
                     RETURNING => Feeding::Returning,
                     _ => Feeding::Assisting,
                 },
@@ -373,6 +384,7 @@ mod tests {
             },
             standing: Standing {
                 serves: true,
+                grade: 40,
                 ..Standing::default()
             },
             notes: vec![FlowNote {
@@ -401,7 +413,7 @@ mod tests {
     #[test]
     fn encoding_matches_the_golden_bytes() {
         let golden = [
-            &[5, 1, 0xac, 2, 7, 0, 0, 0, 0, 0, 0, 0, 27][..],
+            &[5, 40, 1, 0xac, 2, 7, 0, 0, 0, 0, 0, 0, 0, 27][..],
             &[0x80, 0x80, 0x80, 0x80, 0x80, 0x60, 5],
             &[0x85, 0x80, 0x80, 0x80, 0x80, 0x60, 0x80, 4],
             &[0x80, 0x80, 0x80, 0x80, 0xc0, 1, 1, 0, 2, 0, 0, 0, 0, 0, 0],
@@ -425,7 +437,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn altered_message_is_rejected_or_encodes_again(index in 0_usize..61, byte: u8) {
+        fn altered_message_is_rejected_or_encodes_again(index in 0_usize..62, byte: u8) {
             let mut bytes = encoded(&sample());
             bytes[index] = byte;
             if let Ok(message) = Message::decode(&bytes) {

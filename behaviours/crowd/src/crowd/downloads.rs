@@ -10,13 +10,16 @@ use crate::{
     kind::Bulk,
     partner::{Partner, Request, push_number},
     picker::Choice,
+    rank::Stripe,
     search::Avoidance,
     set::PieceSet,
-    wire::Announcement,
+    wire::{Announcement, Feeding},
 };
 
 /// A node without another supplier loses nothing by a long queue, and may need one on a lossy path.
 const ALONE_PATIENCE: u32 = 3;
+/// The time that a piece takes on a line of 0.5 Mbit/s.
+const SLACK_MAX: Duration = Duration::from_millis(1_200);
 
 impl Crowd {
     /// Records a verified piece, and offers it to the partners. `from` is `None` unless a member
@@ -112,11 +115,12 @@ impl Crowd {
 
     /// Gives overdue requests to other partners, and drops the partners that keep failing.
     pub(super) fn review_requests(&mut self, now: Time) {
-        let mut failed = Vec::new();
+        let (slack, mut failed) = (self.slack(), Vec::new());
         for (&peer, partner) in &mut self.partners {
             let timeout = self
                 .bulk
-                .overdue(usual(self.bulk.is_file(), self.latency, partner));
+                .overdue(usual(self.bulk.is_file(), self.latency, partner))
+                + slack;
             let lifetime = self.bulk.request_lifetime().max(timeout);
             for piece in partner.supply.mark_overdue(now, timeout) {
                 if let Some(flow) = self.flows.get_mut(&piece.flow) {
@@ -240,6 +244,9 @@ impl Crowd {
         };
         let prompt = patience * self.bulk.prompt(partner.rtt) + partner.request_wait;
         if let Some(took) = partner.supply.on_answer(now, self.bulk, piece, prompt) {
+            if took > 2 * prompt {
+                self.shedding.on_slow_answer();
+            }
             partner.gave += bytes as u64;
             self.latency = (7 * self.latency + took) / 8;
         }
@@ -272,6 +279,10 @@ impl Crowd {
 
     /// Requests one piece from `peer`. Returns its new cost, or `None` if it gets no request.
     fn request_from(&mut self, now: Time, peer: NodeId, tag: u64) -> Option<Duration> {
+        let stripe = self
+            .shedding
+            .is_assisting()
+            .then(|| Stripe::among(self.me, self.rivals()));
         let (flow, partner) = (self.flows.get_mut(&tag)?, self.partners.get(&peer)?);
         if !self.shedding.may_request() || !partner.supply.is_open(now, flow.usual_bytes()) {
             return None;
@@ -289,7 +300,7 @@ impl Crowd {
             range: flow.searched(self.bulk, offers),
             offers,
             groups,
-            only_rare: self.shedding.is_assisting(),
+            stripe,
             others: &others.collect::<Vec<&PieceSet>>(),
             spared: &spared_offers(&self.partners, tag, flow, peer),
             overdue: &overdue
@@ -311,11 +322,27 @@ impl Crowd {
         Some(cost)
     }
 
+    /// The further time for an answer during an overload, when queues are long and a second request
+    /// would waste upload. A few partners cannot feign one.
+    fn slack(&self) -> Duration {
+        let Bulk::Stream { deadline } = self.bulk else {
+            return Duration::ZERO;
+        };
+
+        let shed = self.partners.values().filter(|partner| partner.is_shed());
+        if self.standing.feeding == Feeding::Fed && shed.count() <= self.partners.len() / 5 {
+            return Duration::ZERO;
+        }
+        SLACK_MAX.min(deadline / 6)
+    }
+
     fn arm_requests(&mut self, now: Time) {
+        let slack = self.slack();
         for partner in self.partners.values() {
             let timeout = self
                 .bulk
-                .overdue(usual(self.bulk.is_file(), self.latency, partner));
+                .overdue(usual(self.bulk.is_file(), self.latency, partner))
+                + slack;
             let deadlines = [
                 partner.supply.overdue_at(timeout),
                 partner.supply.resumes_at(now),

@@ -9,7 +9,7 @@ use crate::{
     command::{Output, PartnerCandidate, PieceId},
     partner::Partner,
     search::Avoidance,
-    wire::Standing,
+    wire::{Feeding, Standing},
 };
 
 /// Serving partners that a member seeks. A source seeks twice as many, and all accept twice as many
@@ -270,10 +270,13 @@ impl Crowd {
         self.neighbours.contains(&peer) || self.is_source(peer)
     }
 
-    /// Whether a failing partner may be banned. In a small crowd, a short fault of this node's own
-    /// line would otherwise leave it without partners for minutes.
+    /// Whether a failing partner may be banned. An overload, or a short fault of this node's own
+    /// line, makes honest partners fail too, and must not leave it without them for minutes.
     pub(super) fn can_spare_partner(&self) -> bool {
-        self.serving_partners().count() > SOUGHT / 2
+        let reliable = self
+            .serving_partners()
+            .filter(|partner| partner.supply.is_reliable());
+        reliable.count() > SOUGHT / 2 && self.standing.feeding == Feeding::Fed
     }
 
     pub(super) fn is_source(&self, peer: NodeId) -> bool {

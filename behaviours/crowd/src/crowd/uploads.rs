@@ -12,10 +12,10 @@ use crate::{
     kind::Bulk,
     parity::ParityGroup,
     partner::{Partner, Upload, push_number},
+    rank::Rank,
     set::PieceSet,
-    shedding::PARTNERS_MIN,
-    uplink::{Demand, Place, Rank},
-    wire::{Feeding, NUMBERS_MAX},
+    uplink::Demand,
+    wire::NUMBERS_MAX,
 };
 
 /// Interval at which a source looks for echoes and for room on its line.
@@ -201,9 +201,15 @@ impl Crowd {
             (Bulk::Stream { deadline }, Some(live)) => now.since(live.published) > deadline / 3,
             (Bulk::File | Bulk::Stream { .. }, _) => false,
         };
+        let standing = self
+            .partners
+            .get(&from)
+            .and_then(|partner| partner.standing)
+            .unwrap_or_default();
         let demand = Demand {
             bytes: flow.bytes_of(piece.number),
-            rank: self.rank(from),
+            feeding: standing.feeding,
+            rank: Rank::among(from, standing, self.rivals()),
             is_old,
         };
         if self.admits(now, from, piece, demand) {
@@ -341,24 +347,6 @@ impl Crowd {
         if let Some(partner) = self.partners.get_mut(&peer) {
             push_number(&mut partner.outbox.note(piece.flow).refusals, piece.number);
             self.wake(peer);
-        }
-    }
-
-    /// In a large crowd, members make way by themselves. Ranks would only leave lines idle there.
-    fn rank(&self, peer: NodeId) -> Rank {
-        let standing = self
-            .partners
-            .get(&peer)
-            .and_then(|partner| partner.standing);
-        let serving = self.partners.values().filter(|partner| partner.serves());
-
-        match standing.unwrap_or_default() {
-            standing if standing.feeding == Feeding::Returning => Rank::Last,
-            standing if !standing.is_alone && serving.count() >= PARTNERS_MIN => Rank::Equal,
-            standing => Rank::Ordered(Place {
-                is_idle: !standing.serves,
-                lot: peer.folded(),
-            }),
         }
     }
 }

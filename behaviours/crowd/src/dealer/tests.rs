@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     kind::PIECE_BYTES,
-    wire::{Announcement, Feeding, Standing},
+    wire::{Announcement, Standing},
 };
 
 const FLOW: u64 = 7;
@@ -130,12 +130,36 @@ fn skips_a_partner_that_does_not_serve() {
 }
 
 #[test]
-fn stream_skips_a_partner_that_assists() {
-    let (mut table, shed) = (Table::new(STREAM, 4), NodeId::from_index(2));
-    let standing = &mut table.partners.get_mut(&shed).unwrap().standing;
-    standing.as_mut().unwrap().feeding = Feeding::Assisting;
+fn stream_skips_slow_lines_but_favours_no_boaster() {
+    let mut table = Table::new(STREAM, 5);
+    for (partner, grade) in table.partners.values_mut().zip([30, 35, 35, 35, 255]) {
+        partner.standing.as_mut().unwrap().grade = grade;
+    }
 
-    assert!((0..8).all(|number| table.publish(number).unwrap() != shed));
+    let hands: BTreeSet<_> = (0..8).filter_map(|number| table.publish(number)).collect();
+    assert_eq!(Vec::from_iter(hands), table.peers()[1..]);
+}
+
+#[test]
+fn segments_stay_spread_out_while_all_echoes_are_missing() {
+    let mut table = Table::new(STREAM, 20);
+    for first in (0..280).step_by(14) {
+        let hands: BTreeSet<_> = (first..first + 14)
+            .filter_map(|number| table.publish(number))
+            .collect();
+        assert!(hands.len() >= 5, "{} hands from piece {first}", hands.len());
+        table.review_after(3_000);
+    }
+}
+
+#[test]
+fn new_greeting_does_not_clear_a_bad_record() {
+    let mut table = Table::new(STREAM, 5);
+    let silent = table.publish(0).unwrap();
+    table.review_after(2_000);
+    table.dealer.on_partner_gone(table.now, silent);
+
+    assert!((1..9).all(|number| table.publish(number).unwrap() != silent));
 }
 
 #[test]

@@ -353,6 +353,7 @@ impl Net {
 
     /// Whether a member gives up on a piece from this time, as the relay does.
     fn is_past(&self, published: Time) -> bool {
-        matches!(self.bulk, Bulk::Stream { deadline } if published + deadline * 3 / 4 <= self.now)
+        let reserved = self.now + Duration::from_secs(1);
+        matches!(self.bulk, Bulk::Stream { deadline } if published + deadline <= reserved)
     }
 }

@@ -11,6 +11,8 @@ use crate::bulk::piece;
 
 /// A longer deadline does not make a node keep pieces, or wait for them, any longer.
 pub(super) const LIFETIME_MAX: Duration = Duration::from_secs(16);
+/// A waiting piece keeps a quarter of its time, up to this, to reach programs and released nodes.
+const RESERVE_MAX: Duration = Duration::from_secs(1);
 
 /// The pieces of one stream.
 #[derive(Debug)]
@@ -49,7 +51,7 @@ impl HeldPiece {
 impl StreamPieces {
     /// The first data piece that need not wait for an earlier one, and how many are given up.
     ///
-    /// A piece waits for three quarters of its deadline. Its predecessor is not awaited if that has
+    /// A piece waits until only its reserve is left. Its predecessor is not awaited if that has
     /// expired, or is older than this node's membership.
     pub(super) fn next_ready(&self, now: Time, deadline: Duration) -> Option<(u64, u64)> {
         let (&number, piece) = self
@@ -67,7 +69,7 @@ impl StreamPieces {
         }
 
         let (age, lifetime) = (now.since(published), deadline.min(LIFETIME_MAX));
-        let is_overdue = age >= lifetime * 3 / 4 || age + prefix.pause >= lifetime;
+        let is_overdue = age + RESERVE_MAX.min(lifetime / 4).max(prefix.pause) >= lifetime;
         let missed = if self.next == 0 {
             1
         } else {

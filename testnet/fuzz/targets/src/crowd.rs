@@ -207,9 +207,11 @@ pub(crate) fn message(draw: &mut Draw<'_>, flows: &[u64], first: u64) -> Vec<u8>
         serves: draw.share(14),
         is_alone: draw.share(2),
         is_stalled: draw.share(2),
+        grade: draw.any(),
         feeding: match draw.below(16) {
             0 => Feeding::Assisting,
             1 => Feeding::Returning,
+            2 => Feeding::Pressed,
             _ => Feeding::Fed,
         },
     };
