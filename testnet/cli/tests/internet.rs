@@ -1,4 +1,4 @@
-//! Runs the quick cases of `opus-testnet internet`, one at a time.
+//! Runs the quick cases of `opus-testnet internet`.
 //!
 //! This is a program of its own, so that no other test takes the processors from a case.
 
@@ -9,7 +9,7 @@ use std::{
     fs,
     io::{self, Write},
     process::Command,
-    sync::{Mutex, PoisonError},
+    sync::{PoisonError, RwLock},
     time::Duration,
 };
 
@@ -19,18 +19,23 @@ use tokio::time::sleep;
 /// Poll interval for the process list.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Held by the running case, because cases measure time and share the processors.
-static PROCESSORS: Mutex<()> = Mutex::new(());
+/// A case that measures time needs the processors for itself.
+static PROCESSORS: RwLock<()> = RwLock::new(());
 
 fn passes(case: &str) {
-    passes_with(case, &[]);
+    let _alone = PROCESSORS.write().unwrap_or_else(PoisonError::into_inner);
+    run(case);
 }
 
-fn passes_with(case: &str, variables: &[(&str, &str)]) {
-    let _running = PROCESSORS.lock().unwrap_or_else(PoisonError::into_inner);
+/// For a case that only waits for the timers of a few nodes.
+fn passes_beside_others(case: &str) {
+    let _shared = PROCESSORS.read().unwrap_or_else(PoisonError::into_inner);
+    run(case);
+}
+
+fn run(case: &str) {
     let output = Command::new(env!("CARGO_BIN_EXE_opus-testnet"))
         .args(["internet", case])
-        .envs(variables.iter().copied())
         .output()
         .unwrap();
     let report = String::from_utf8_lossy(&output.stdout);
@@ -73,9 +78,9 @@ fn homes_exchange_files_through_routers_with_random_ports() {
 }
 
 #[test]
-#[ignore = "needs routers; measures time"]
+#[ignore = "needs routers; only waits"]
 fn status_reports_whether_strangers_can_dial() {
-    passes("reach");
+    passes_beside_others("reach");
 }
 
 #[test]
@@ -177,15 +182,13 @@ fn replica_follows_a_flash_crowd() {
 #[test]
 #[ignore = "needs routers, curl, openssl, pebble, dig; only waits"]
 fn visitors_reach_a_near_and_live_gateway() {
-    passes("site-gateways");
+    passes_beside_others("site-gateways");
 }
 
 #[test]
 #[ignore = "needs routers, ffmpeg, chromium; measures time"]
 fn conference_survives_a_weak_line_a_crash_and_an_outage() {
-    // At the default rates, a development build saturates two cores.
-    let half_rates = [("OPUS_ROOM_RATE", "500k"), ("OPUS_VENUE_MBIT", "5")];
-    passes_with("conference-short", &half_rates);
+    passes("conference-short");
 }
 
 #[test]
@@ -225,15 +228,15 @@ fn default_settings_carry_twenty_homes() {
 }
 
 #[test]
-#[ignore = "needs routers; measures time"]
+#[ignore = "needs routers; only waits"]
 fn server_names_the_setting_that_turns_members_away() {
-    passes("server-full");
+    passes_beside_others("server-full");
 }
 
 #[test]
-#[ignore = "needs routers, releases; measures time"]
+#[ignore = "needs routers, releases; only waits"]
 fn new_homes_work_with_a_released_server() {
-    passes("released-server");
+    passes_beside_others("released-server");
 }
 
 #[test]
@@ -243,15 +246,15 @@ fn tunnels_work_with_all_released_versions() {
 }
 
 #[test]
-#[ignore = "needs routers; measures time"]
+#[ignore = "needs routers; only waits"]
 fn node_joins_once_its_bootstrap_name_resolves() {
-    passes("late-name");
+    passes_beside_others("late-name");
 }
 
 #[test]
-#[ignore = "needs routers, faketime; measures time"]
+#[ignore = "needs routers, faketime; only waits"]
 fn node_with_a_clock_ahead_gets_a_reservation() {
-    passes("clock-ahead");
+    passes_beside_others("clock-ahead");
 }
 
 /// Processes that have `text` in their command line.

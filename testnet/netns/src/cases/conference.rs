@@ -176,7 +176,7 @@ impl Conference<'_> {
         self.bed.net.heal("venue")?;
         self.bed.net.fault("venue", LOSS)?;
         audience.recover("the venue's line fails", RECOVERY).await?;
-        audience.finish("afterwards", interval).await
+        audience.watch("afterwards", interval).await
     }
 
     /// Ends the rooms, and returns the faults of the recordings.

@@ -25,19 +25,13 @@ const HOLD_BACK: Duration = Duration::from_secs(6);
 const LATENESS_MAX: Duration = Duration::from_secs(2);
 /// The page must not show "Live" at a greater distance.
 const FAR: Duration = Duration::from_secs(16);
-/// Known defect: beside the shrunk relay, the nodes may go on losing pieces after the outage
-/// (docs/reference/misses.md). These are the most by which the limits are then exceeded, in ms.
-const KNOWN_DISTANCE_MS: u64 = 12_000;
-const KNOWN_STANDSTILL_MS: u64 = 1_500;
 
 pub(super) struct Spectator {
     browser: Chromium,
     /// One line for each second.
     log: File,
-    /// Longest standstill before the outage.
+    /// Longest standstill, apart from the outage and its recovery.
     standstill: Duration,
-    /// The same after the recovery.
-    last_standstill: Duration,
     /// Distance from the encoder at the end of the recovery.
     recovered: Duration,
     /// Greatest distance under the badge "Live".
@@ -51,7 +45,6 @@ impl Spectator {
             browser: Chromium::start_by(bench, bed.program(HOST, "sh".as_ref())?, &[]).await,
             log: File::create(directory(HOST).join(EVENTS))?,
             standstill: Duration::ZERO,
-            last_standstill: Duration::ZERO,
             recovered: Duration::ZERO,
             live: Duration::ZERO,
         })
@@ -86,12 +79,6 @@ impl Spectator {
         Ok(())
     }
 
-    /// The same for the time after the recovery.
-    pub(super) async fn finish(&mut self, name: &str, length: Duration) -> anyhow::Result<()> {
-        [self.last_standstill, _] = self.phase(name, length).await?;
-        Ok(())
-    }
-
     async fn phase(&mut self, name: &str, length: Duration) -> anyhow::Result<[Duration; 2]> {
         sleep(length).await;
         let phase = self.browser.eval("finishPhase()").await;
@@ -117,31 +104,11 @@ impl Spectator {
         let mut misses = Vec::new();
         for (name, value, limit) in [
             ("standstill", self.standstill, STANDSTILL_MAX),
+            ("distance after the outage", self.recovered, near),
             ("distance under \"Live\"", self.live, FAR),
         ] {
             bed.note(format!("{name} {value:.1?}"));
             misses.extend((value > limit).then(|| format!("{name} exceeds {limit:?}")));
-        }
-
-        for (name, value, limit, known_ms) in [
-            (
-                "distance after the outage",
-                self.recovered,
-                near,
-                KNOWN_DISTANCE_MS,
-            ),
-            (
-                "standstill afterwards",
-                self.last_standstill,
-                STANDSTILL_MAX,
-                KNOWN_STANDSTILL_MS,
-            ),
-        ] {
-            bed.note(format!("{name} {value:.1?}"));
-            let excess_ms = u64::try_from(value.saturating_sub(limit).as_millis());
-            let figure = format!("{name}, ms beyond {limit:?}");
-            let judged = bed.known(&figure, excess_ms.unwrap_or(u64::MAX), known_ms);
-            misses.extend(judged.err().map(|miss| miss.to_string()));
         }
         misses
     }
