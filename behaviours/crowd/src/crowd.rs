@@ -307,7 +307,11 @@ impl Crowd {
 
         // A node that returns must not request all that it has skipped.
         let has_returned = was_assisting && !self.shedding.is_assisting();
+        let is_returning = self.shedding.feeding() == Feeding::Returning;
         for (&tag, flow) in &mut self.flows {
+            if is_returning && !has_returned {
+                continue;
+            }
             let announcements = self.partners.values();
             let announcements = announcements.filter_map(|partner| partner.announcement(tag));
             let ends = announcements.map(|latest| latest.offers.span().end);

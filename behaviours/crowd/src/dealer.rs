@@ -32,6 +32,8 @@ const OUTAGE_SPARE: usize = 3;
 const GRADES_PER_DOUBLING: u8 = 2;
 /// A line of this grade, about 4 Mbit/s, passes a piece on soon enough for any crowd.
 const GRADE_AMPLE: u8 = 38;
+/// A slow line counts like this many open pieces. It is still used if the faster ones withhold.
+const SLOW_HANDICAP: u128 = 16;
 const DEPARTED_MAX: usize = 256;
 /// Differences between echo times below this are noise.
 const ECHO_NOISE: Duration = Duration::from_millis(100);
@@ -194,14 +196,18 @@ impl Dealer {
                 .map(|(_, partner)| partner.grade())
                 .collect(),
         );
-        let hands = serving.filter(|(_, partner)| partner.grade() >= grade_min);
         let cost = |&peer: &NodeId| {
-            let open = self.watched.values().filter(|deal| deal.latest == peer);
+            let open = self
+                .watched
+                .values()
+                .filter(|deal| deal.given.contains(&peer));
             let echo = self.expected_echo(now, peer) + ECHO_NOISE;
-            echo.as_micros() * (1 + open.count() as u128)
+            let is_slow = partners[&peer].grade() < grade_min;
+            let handicap = if is_slow { SLOW_HANDICAP } else { 1 };
+            echo.as_micros() * (handicap + open.count() as u128)
         };
 
-        hands.map(|(&peer, _)| peer).min_by_key(cost).or_else(|| {
+        serving.map(|(&peer, _)| peer).min_by_key(cost).or_else(|| {
             // Nobody passes pieces on, so the same members must get them all.
             let members = free.filter(|(_, partner)| partner.standing.is_some());
             members.map(|(&peer, _)| peer).min_by_key(NodeId::folded)
@@ -361,7 +367,8 @@ impl Dealer {
         };
         self.usual_echo = (15 * self.usual_echo + now.since(deal.at)) / 16;
 
-        if let Some(hand) = self.hands.get_mut(&deal.latest) {
+        let hand = self.hands.get_mut(&deal.latest);
+        if let Some(hand) = hand.or_else(|| self.departed.get_mut(&deal.latest)) {
             hand.echo = ECHO_MAX.min(2 * deal.echo.max(now.since(deal.at)));
             hand.rests_until = now + FILE_REST;
             hand.window.collapse();
@@ -428,7 +435,7 @@ impl Dealer {
     }
 }
 
-/// The lowest grade of a first receiver, since a piece that starts on a slow line is late for all.
+/// The grade below which a line is slow: a piece that starts there is late for all members.
 /// It is half the rate of the best fifth of the `grades`, which a few liars cannot raise.
 fn grade_min(mut grades: Vec<u8>) -> u8 {
     grades.sort_unstable();

@@ -9,6 +9,9 @@ use opus_core::NodeId;
 
 use crate::wire::{Feeding, Standing};
 
+/// Among fewer rivals, no member makes way. The order alone keeps the first ones whole.
+const RIVALS_MIN: u32 = 3;
+
 /// A member's position among the partners that want the whole stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rank {
@@ -35,6 +38,10 @@ impl Rank {
             rank.is_contested |= matches!(other.feeding, Feeding::Pressed | Feeding::Returning);
         }
         rank
+    }
+
+    pub(crate) const fn is_among_few(self) -> bool {
+        self.ahead + self.behind < RIVALS_MIN
     }
 
     /// The share of the others that come later: 1 for the first member, and 0 for the last.

@@ -26,8 +26,6 @@ const SHED_PER_LOSS: f64 = 0.25;
 /// From this pressure on, the last members seem unwilling, and each period adds a part of the rest.
 const PRESSURE_STUBBORN: f64 = 12.0;
 const SHED_PER_PERIOD: f64 = 0.02;
-/// Among fewer rivals, ranks alone keep the first ones whole.
-const RIVALS_MIN: u32 = 3;
 /// The shortest time of assisting. It doubles with each failed return, up to the given count.
 const ABSENCE: Duration = Duration::from_secs(15);
 const DOUBLINGS_MAX: u32 = 3;
@@ -159,14 +157,14 @@ impl Shedding {
 
         let return_delay = u32::from(rank.is_contested) * RETURN_DELAY_MAX;
         self.stage = match self.stage {
-            _ if rank.ahead + rank.behind < RIVALS_MIN => Stage::Fed,
+            _ if rank.is_among_few() => Stage::Fed,
             Stage::Fed if self.is_in_the_way(counts, rank) => self.make_way(now, rng),
             Stage::Assisting { until, credit } if now < until + return_delay => Stage::Assisting {
                 until,
                 credit: credit.max((credit + UPLOADS_PER_PIECE).min(1)),
             },
             Stage::Assisting { .. } => Stage::Returning { periods: 1 },
-            Stage::Returning { periods } if periods >= LAG_PERIODS && counts.is_pressed() => {
+            Stage::Returning { periods } if periods > LAG_PERIODS && counts.is_pressed() => {
                 self.make_way(now, rng)
             }
             Stage::Returning { periods } if periods < RETURN_PERIODS => Stage::Returning {
@@ -329,7 +327,10 @@ mod tests {
         assert!((8..=15).contains(&first), "{first}");
         assert_eq!(shedding.feeding(), Feeding::Returning);
 
-        assert_eq!(run_stage(&mut shedding, LAST, PRESSED), Some(LAG_PERIODS));
+        assert_eq!(
+            run_stage(&mut shedding, LAST, PRESSED),
+            Some(LAG_PERIODS + 1)
+        );
         let second = run_stage(&mut shedding, UNCONTESTED, counts(1, 13, 0)).unwrap();
         assert!(second >= 15 && shedding.is_shed());
 
@@ -359,14 +360,7 @@ mod tests {
     fn member_with_few_partners_never_makes_way() {
         let mut shedding = Shedding::default();
         for _ in 0..100 {
-            run_period(
-                &mut shedding,
-                Rank {
-                    ahead: RIVALS_MIN - 1,
-                    ..LAST
-                },
-                PRESSED,
-            );
+            run_period(&mut shedding, Rank { ahead: 2, ..LAST }, PRESSED);
             assert!(shedding.is_shed() && !shedding.is_assisting());
         }
     }

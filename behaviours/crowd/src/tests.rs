@@ -7,7 +7,7 @@ use std::time::Duration;
 use opus_core::Time;
 
 use self::net::{Conduct, Member, Net, PIECE_BYTES, SOURCE, id};
-use crate::{Bulk, PartnerStatus};
+use crate::{Bulk, Output, PartnerStatus};
 
 const STREAM: Bulk = Bulk::Stream {
     deadline: Duration::from_secs(4),
@@ -116,7 +116,11 @@ fn slow_member_delays_no_other_one() {
 #[test]
 #[ignore = "slow"]
 fn file_passes_members_that_never_deliver() {
-    for conduct in [Conduct::Withholds, Conduct::FakesEchoes] {
+    for conduct in [
+        Conduct::Withholds,
+        Conduct::FakesEchoes,
+        Conduct::FakesStanding,
+    ] {
         let mut net = Net::new(30, Bulk::File, 40);
         corrupt(&mut net, conduct);
         let honest = receivers(&net, Conduct::Honest);
@@ -200,6 +204,34 @@ fn source_stays_within_its_copies_despite_faked_echoes() {
         let share = delivered(&net, member);
         assert!(share >= 0.99, "member {member} has {share}");
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn false_standings_harm_no_honest_member() {
+    let mut net = Net::new(30, STREAM, 40);
+    corrupt(&mut net, Conduct::FakesStanding);
+    start_stream(&mut net);
+    stream(&mut net, 10, 40);
+    net.run_for(4 * SECOND);
+
+    for member in receivers(&net, Conduct::Honest) {
+        let share = delivered(&net, member);
+        assert!(share >= 0.99, "member {member} has {share}");
+    }
+}
+
+#[test]
+fn shed_member_withdraws_its_report_when_the_stream_ends() {
+    let mut net = Net::new(6, STREAM, 2);
+    net.members[SOURCE].up = 40.0;
+    start_stream(&mut net);
+    stream(&mut net, 10, 15);
+    assert_eq!(net.members[5].verdicts.last(), Some(&true));
+
+    let crowd = &mut net.members[5].crowd;
+    crowd.disband(net.now);
+    assert!(std::iter::from_fn(|| crowd.poll_output()).any(|output| output == Output::Shed(false)));
 }
 
 /// Streams segments of 13 pieces and their parity to 30 members, whose uplinks have these

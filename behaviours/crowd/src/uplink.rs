@@ -25,6 +25,8 @@ pub(crate) struct Demand {
     pub(crate) bytes: usize,
     pub(crate) feeding: Feeding,
     pub(crate) rank: Rank,
+    /// Whether the partner has no other supplier.
+    pub(crate) is_alone: bool,
     /// Whether the piece has used so much of its deadline that a refusal may lose it.
     pub(crate) is_old: bool,
 }
@@ -62,14 +64,18 @@ impl CrowdUplink {
     /// Decides on a request. An idle line takes any.
     pub(crate) fn admits(&mut self, now: Time, bulk: Bulk, demand: Demand) -> bool {
         let (backlog, limit) = (self.backlog(now), bulk.queue_max());
+        let usual = limit.saturating_sub(self.time_of(demand.bytes));
         let allowed = match demand.feeding {
+            _ if bulk.is_file() => usual,
             Feeding::Returning => Duration::ZERO,
             // It passes the piece on several times.
-            Feeding::Assisting => 2 * limit,
-            Feeding::Fed | Feeding::Pressed if now < self.overloaded_until => {
-                limit.mul_f64(LAST_QUEUE + demand.rank.lead())
+            Feeding::Assisting => limit.mul_f64(LAST_QUEUE + 1.0),
+            Feeding::Fed | Feeding::Pressed if self.overloaded_until <= now => usual,
+            // These do not make way, so the order must be strict.
+            Feeding::Fed | Feeding::Pressed if demand.is_alone || demand.rank.is_among_few() => {
+                limit.mul_f64(2.0 * demand.rank.lead())
             }
-            Feeding::Fed | Feeding::Pressed => limit.saturating_sub(self.time_of(demand.bytes)),
+            Feeding::Fed | Feeding::Pressed => limit.mul_f64(LAST_QUEUE + demand.rank.lead()),
         };
 
         let is_admitted = backlog <= allowed;
@@ -86,6 +92,11 @@ impl CrowdUplink {
 
     pub(crate) const fn on_dequeued(&mut self, bytes: usize) {
         self.queued_bytes -= bytes;
+    }
+
+    /// Frees the line's time for an accepted piece that will not be sent.
+    pub(crate) fn refund(&mut self, bytes: usize) {
+        self.free_at = Time::ZERO + self.free_at.since(Time::ZERO + self.time_of(bytes));
     }
 
     /// The time that the line needs for the accepted pieces.
@@ -115,6 +126,7 @@ mod tests {
             behind: 0,
             is_contested: false,
         },
+        is_alone: false,
         is_old: false,
     };
 
@@ -139,6 +151,29 @@ mod tests {
     }
 
     #[test]
+    fn second_of_two_partners_gets_only_an_idle_line() {
+        let mut uplink = CrowdUplink::IDLE;
+        let second = Demand {
+            rank: Rank {
+                ahead: 1,
+                ..LAST.rank
+            },
+            is_old: true,
+            ..LAST
+        };
+        assert_eq!(admitted(&mut uplink, 0, second), 2);
+        assert_eq!(admitted(&mut uplink, 1, second), 1);
+    }
+
+    #[test]
+    fn cancelled_piece_frees_its_time() {
+        let mut uplink = CrowdUplink::IDLE;
+        admitted(&mut uplink, 0, LAST);
+        uplink.refund(LAST.bytes);
+        assert_eq!(admitted(&mut uplink, 0, LAST), 1);
+    }
+
+    #[test]
     fn returning_member_gets_only_an_idle_line() {
         let mut uplink = CrowdUplink::IDLE;
         let returning = Demand {
@@ -153,7 +188,10 @@ mod tests {
     fn overload_serves_better_ranks_until_it_ends() {
         let mut uplink = CrowdUplink::IDLE;
         let first = Demand {
-            rank: Rank::default(),
+            rank: Rank {
+                behind: 5,
+                ..Rank::default()
+            },
             ..LAST
         };
         admitted(

@@ -270,8 +270,12 @@ impl LineMeter {
             // A large window takes a whole burst. Without a queue, loss may be what delays it.
             observation.has_backlog |= transport_waits && observation.is_congested;
             let waiting = self.links.iter().filter(|&&at| waits_for_path(peers, at));
-            observation.waiting = waiting.count().max(held_up);
-            observation.has_backlog |= held_up > 1;
+            observation.waiting = waiting.count();
+            // A few held-up links among many only show slow receivers.
+            if held_up > 1 && 2 * held_up >= busy {
+                observation.waiting = observation.waiting.max(held_up);
+                observation.has_backlog = true;
+            }
             let is_drained = !has_backlog && links().all(LineLink::is_drained);
             self.estimator
                 .on_acked(now, observation, is_drained.then_some(round_trip));

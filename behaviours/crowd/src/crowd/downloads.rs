@@ -32,6 +32,16 @@ impl Crowd {
         let Some(flow) = self.flows.get_mut(&piece.id.flow) else {
             return;
         };
+        // False parity has kept this node from requesting another piece.
+        let number = piece.id.number;
+        if let Some(partner) = from.and_then(|from| self.partners.get_mut(&from))
+            && let Some(latest) = partner.announcement(piece.id.flow)
+            && let Some(stated) = latest.groups.iter().find(|group| group.parity == number)
+            && flow.protected.get(&number) != Some(stated)
+        {
+            partner.supply.on_failure(now);
+        }
+
         flow.store(self.bulk, piece);
         flow.news.push(piece.id.number);
         if let Bulk::Stream { deadline } = self.bulk {

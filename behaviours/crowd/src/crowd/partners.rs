@@ -129,6 +129,11 @@ impl Crowd {
         }
         self.outputs
             .extend(self.search.stop().into_iter().map(Output::Release));
+
+        self.standing.feeding = Feeding::Fed;
+        if std::mem::take(&mut self.shedding).is_shed() {
+            self.outputs.push_back(Output::Shed(false));
+        }
     }
 
     /// Decides on the greeting of a member that is no partner. Returns whether it has become one.
@@ -143,7 +148,8 @@ impl Crowd {
             || self.neighbours.contains(&peer)
             || self.is_source(peer);
         let is_full = self.partners.len() >= self.accepted() + self.neighbours.len();
-        let makes_way = is_full && standing.is_stalled && self.is_source(self.me);
+        let makes_way =
+            is_full && self.bulk.is_file() && standing.is_stalled && self.is_source(self.me);
         if !is_wanted && (self.search.refuses(now, peer) || (is_full && !makes_way)) {
             self.outputs.push_back(Output::Farewell(peer));
             return false;

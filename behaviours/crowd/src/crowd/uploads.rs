@@ -107,7 +107,7 @@ impl Crowd {
 
     /// Removes a piece from [`Crowd::uploads`]. `bytes` is its size, or `None` if it was not sent.
     pub fn on_uploaded(&mut self, peer: NodeId, piece: PieceId, bytes: Option<usize>) {
-        self.on_cancellation(peer, piece);
+        self.dequeue(peer, piece);
         match (self.partners.get_mut(&peer), bytes) {
             (Some(partner), Some(bytes)) => {
                 partner.sent += bytes as u64;
@@ -210,6 +210,7 @@ impl Crowd {
             bytes: flow.bytes_of(piece.number),
             feeding: standing.feeding,
             rank: Rank::among(from, standing, self.rivals()),
+            is_alone: standing.is_alone,
             is_old,
         };
         if self.admits(now, from, piece, demand) {
@@ -220,18 +221,25 @@ impl Crowd {
     }
 
     pub(super) fn on_cancellation(&mut self, from: NodeId, piece: PieceId) {
-        let Some(partner) = self.partners.get_mut(&from) else {
-            return;
-        };
+        if let Some(bytes) = self.dequeue(from, piece) {
+            self.uplink.refund(bytes);
+        }
+    }
 
+    /// Removes a waiting piece. Returns its size if it was due to cross the line.
+    fn dequeue(&mut self, peer: NodeId, piece: PieceId) -> Option<usize> {
+        let partner = self.partners.get_mut(&peer)?;
         let index = partner
             .uploads
             .iter()
             .position(|upload| upload.piece == piece);
-        let upload = index.and_then(|index| partner.uploads.remove(index));
-        if let Some(upload) = upload.filter(|_| !partner.is_local) {
-            self.uplink.on_dequeued(upload.bytes);
+        let upload = partner.uploads.remove(index?)?;
+        if partner.is_local {
+            return None;
         }
+
+        self.uplink.on_dequeued(upload.bytes);
+        Some(upload.bytes)
     }
 
     /// Drops the pieces that a link has not taken in time, so that they do not block the line.

@@ -153,13 +153,37 @@ fn segments_stay_spread_out_while_all_echoes_are_missing() {
 }
 
 #[test]
-fn new_greeting_does_not_clear_a_bad_record() {
+fn new_greetings_neither_avoid_nor_clear_a_bad_record() {
     let mut table = Table::new(STREAM, 5);
     let silent = table.publish(0).unwrap();
+    table.dealer.on_partner_gone(table.now, silent);
     table.review_after(2_000);
     table.dealer.on_partner_gone(table.now, silent);
 
     assert!((1..9).all(|number| table.publish(number).unwrap() != silent));
+}
+
+#[test]
+fn several_copies_load_all_partners_alike() {
+    let (mut table, mut hands) = (Table::new(STREAM, 6), BTreeSet::new());
+    for number in 0..3 {
+        table.dealer.publish(table.now, STREAM, number, 2);
+        hands.extend(std::iter::from_fn(|| table.deal(number)));
+    }
+    assert_eq!(hands.len(), 6);
+}
+
+#[test]
+fn slow_lines_take_over_from_boasters_that_withhold() {
+    let mut table = Table::new(STREAM, 5);
+    for partner in table.partners.values_mut().take(2) {
+        partner.standing.as_mut().unwrap().grade = u8::MAX;
+    }
+
+    let honest = &table.peers()[2..];
+    let hands = deal_stream(&mut table, 0..30, honest);
+    let delivered = hands.iter().filter(|hand| honest.contains(hand)).count();
+    assert!(delivered >= 15, "{hands:?}");
 }
 
 #[test]

@@ -11,7 +11,9 @@ use std::{
 use opus_core::{Contact, NodeId, Rng, Seed, Time, testing::test_seed};
 use rand::{RngExt, seq::IteratorRandom};
 
-use crate::{Bulk, Crowd, Message, Output, PartnerCandidate, PieceId, PieceSet, StoredPiece};
+use crate::{
+    Bulk, Crowd, Feeding, Message, Output, PartnerCandidate, PieceId, PieceSet, StoredPiece,
+};
 
 pub(super) const PIECE_BYTES: usize = 64 << 10;
 pub(super) const SOURCE: usize = 0;
@@ -28,6 +30,8 @@ pub(super) enum Conduct {
     Withholds,
     /// Withholds, and announces every piece to the source.
     FakesEchoes,
+    /// Withholds, and claims the fastest line and an overload.
+    FakesStanding,
 }
 
 pub(super) struct Member {
@@ -295,6 +299,11 @@ impl Net {
             for announcement in notes.filter_map(|note| note.announcement.as_mut()) {
                 announcement.offers = PieceSet::of_run(0..1 << 40);
             }
+        }
+
+        if self.members[from].conduct == Conduct::FakesStanding {
+            message.standing.grade = u8::MAX;
+            message.standing.feeding = Feeding::Assisting;
         }
 
         let mut bytes = Vec::new();

@@ -32,8 +32,8 @@ const WINDOW_FIRST: u64 = 256 << 10;
 const WINDOW_MAX: u64 = 32 << 20;
 /// The window grows below the first of these waits in the transport, and shrinks above the second.
 const BACKLOG: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(150));
-/// A crowd queues no more than this at a line whose rate it knows.
-const HELD_UP_AFTER: Duration = Duration::from_millis(250);
+/// Partners request less once answers take twice as long, so a full line shows no longer wait.
+const HELD_UP_AFTER: Duration = Duration::from_millis(100);
 /// At 5 % loss, one packet of a large window needs this many repairs.
 const REPAIRS: u32 = 3;
 
@@ -338,8 +338,8 @@ mod tests {
     #[test]
     fn unacknowledged_piece_is_held_up_after_its_round_trip() {
         let link = link_with_piece();
-        assert!(!link.is_held_up(Time::from_millis(300)));
-        assert!(link.is_held_up(Time::from_millis(400)));
+        assert!(!link.is_held_up(Time::from_millis(190)));
+        assert!(link.is_held_up(Time::from_millis(210)));
     }
 
     #[test]
@@ -352,6 +352,6 @@ mod tests {
                 ..PathCounts::default()
             },
         );
-        assert!(!link.is_held_up(Time::from_millis(600)));
+        assert!(!link.is_held_up(Time::from_millis(490)));
     }
 }
