@@ -81,6 +81,8 @@ pub(crate) struct LineMeter {
     /// Whether all busy links are delayed, so that only witnesses can rule out a queue.
     is_suspect: bool,
     active_until: Time,
+    /// Until this time, the line counts as carrying the pieces of a stream.
+    pieces_until: Time,
     /// Earliest time of the next search for a witness.
     recruit_at: Time,
     estimator: Estimator,
@@ -205,6 +207,11 @@ impl LineMeter {
         self.other.frame_bytes += bytes;
         self.estimator.on_written(now);
         self.add(at);
+    }
+
+    /// Records that a piece of a stream was written.
+    pub(crate) fn on_piece(&mut self, now: Time) {
+        self.pieces_until = now + IDLE_AFTER;
     }
 
     /// Records a query that followed frames. Thin flows cause none, and need no measurement.
@@ -376,14 +383,15 @@ impl LineMeter {
 
     /// The number of links whose frames wait in the transports, if the reporting one is among them.
     ///
-    /// Partners get a few pieces each. These fill no window, and leave no link as a witness.
+    /// Partners get a few pieces each. These fill no window, and leave no link as a witness. In
+    /// a tree, such waits are part of every burst, and prove nothing.
     fn held_up(&self, now: Time, peers: &Peers, reporting: PeerIndex) -> usize {
         let is_held_up = |at| {
             peers
                 .link(at)
                 .is_some_and(|link| link.is_held_up(now) && is_strained(link))
         };
-        if !is_held_up(reporting) {
+        if self.pieces_until <= now || !is_held_up(reporting) {
             return 0;
         }
         self.links.iter().filter(|&&at| is_held_up(at)).count()

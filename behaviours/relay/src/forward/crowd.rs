@@ -233,6 +233,9 @@ impl Forward {
             let link = self.peers.get(peer);
             if link.line.is_some() {
                 self.piece_bytes += (out.len() - before) as u64;
+                if is_stream {
+                    self.line.on_piece(now);
+                }
             }
             let crowd = self.crowd_at(pending.slot);
             let has_more = crowd.is_some_and(|crowd| crowd.uploads(link.id).next().is_some());
