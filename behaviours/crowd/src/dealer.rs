@@ -12,7 +12,8 @@ use std::{
 use opus_core::{NodeId, Time};
 
 use crate::{
-    command::PieceId, kind::Bulk, partner::Partner, ration::Ration, set::PieceSet, window::Window,
+    command::PieceId, kind::Bulk, parity::Holding, partner::Partner, ration::Ration, set::PieceSet,
+    window::Window,
 };
 
 /// The echo time that is assumed at first.
@@ -32,8 +33,10 @@ const OUTAGE_SPARE: usize = 3;
 const GRADES_PER_DOUBLING: u8 = 2;
 /// A line of this grade, about 4 Mbit/s, passes a piece on soon enough for any crowd.
 const GRADE_AMPLE: u8 = 38;
-/// A slow line counts like this many open pieces. It is still used if the faster ones withhold.
-const SLOW_HANDICAP: u128 = 16;
+/// Each open piece adds this many echo times to a partner's cost, since parity replaces only one.
+const OPEN_WEIGHT: u128 = 2;
+/// A slow line costs this many echo times. It is still used if the faster ones withhold.
+const SLOW_HANDICAP: u128 = 24;
 const DEPARTED_MAX: usize = 256;
 /// Differences between echo times below this are noise.
 const ECHO_NOISE: Duration = Duration::from_millis(100);
@@ -86,6 +89,12 @@ struct Deal {
     /// Of a file: the bytes that occupy the window of `latest` until it announces the piece.
     unconfirmed_bytes: Option<usize>,
     repeats: usize,
+}
+
+impl Deal {
+    fn doubled_echo(&self, now: Time) -> Duration {
+        ECHO_MAX.min(2 * self.echo.max(now.since(self.at)))
+    }
 }
 
 /// The record of one partner as a first receiver.
@@ -204,7 +213,7 @@ impl Dealer {
             let echo = self.expected_echo(now, peer) + ECHO_NOISE;
             let is_slow = partners[&peer].grade() < grade_min;
             let handicap = if is_slow { SLOW_HANDICAP } else { 1 };
-            echo.as_micros() * (handicap + open.count() as u128)
+            echo.as_micros() * (handicap + OPEN_WEIGHT * open.count() as u128)
         };
 
         serving.map(|(&peer, _)| peer).min_by_key(cost).or_else(|| {
@@ -289,19 +298,24 @@ impl Dealer {
         now: Time,
         bulk: Bulk,
         partners: &BTreeMap<NodeId, Partner>,
-        has: impl Fn(&Partner, u64) -> bool,
+        has: impl Fn(&Partner, u64) -> Holding,
         bytes_of: impl Fn(u64) -> usize,
     ) -> Vec<u64> {
         let (mut revealed, mut silent) = (Vec::new(), Vec::new());
         for number in self.watched.keys().copied().collect::<Vec<_>>() {
             let deal = &self.watched[&number];
             let (peer, took) = (deal.latest, now.since(deal.at));
-            if has_echo(&deal.given, partners, |partner| has(partner, number)) {
+            if has_echo(&deal.given, partners, |partner| {
+                has(partner, number) != Holding::Lacking
+            }) {
                 if deal.unconfirmed_bytes.is_some() && took < self.patience(bulk) {
                     continue;
                 }
-                self.stop_watching(number);
-                self.on_echo(now, peer, took);
+                let mut others = partners
+                    .iter()
+                    .filter(|(other, _)| !deal.given.contains(other));
+                let is_proven = others.any(|(_, other)| has(other, number) == Holding::Received);
+                self.on_echo(now, number, is_proven);
             } else if took >= self.patience(bulk) || !partners.contains_key(&peer) {
                 silent.push(number);
             } else {
@@ -350,14 +364,25 @@ impl Dealer {
         }
     }
 
-    fn on_echo(&mut self, now: Time, peer: NodeId, took: Duration) {
+    /// Without `is_proven`, the members may all have done without the piece. If the echo is late
+    /// too, its receiver seems to withhold, and would use up the parity of each further segment.
+    fn on_echo(&mut self, now: Time, number: u64, is_proven: bool) {
+        let Some(deal) = self.stop_watching(number) else {
+            return;
+        };
+        let took = now.since(deal.at);
         self.echoed_at = Some(now);
         self.usual_echo = (15 * self.usual_echo + took) / 16;
 
-        // After an outage of the source all records are bad, and one echo must mend each.
-        if let Some(hand) = self.hands.get_mut(&peer) {
-            hand.echo = (3 * hand.echo.min(2 * self.usual_echo) + took) / 4;
-        }
+        let Some(hand) = self.hands.get_mut(&deal.latest) else {
+            return;
+        };
+        hand.echo = if is_proven || took <= self.usual_echo + ECHO_NOISE {
+            // After an outage of the source all records are bad, and one echo must mend each.
+            (3 * hand.echo.min(2 * self.usual_echo) + took) / 4
+        } else {
+            deal.doubled_echo(now)
+        };
     }
 
     /// Rests the receiver of a piece without an echo, and deals the piece again if that may help.
@@ -369,7 +394,7 @@ impl Dealer {
 
         let hand = self.hands.get_mut(&deal.latest);
         if let Some(hand) = hand.or_else(|| self.departed.get_mut(&deal.latest)) {
-            hand.echo = ECHO_MAX.min(2 * deal.echo.max(now.since(deal.at)));
+            hand.echo = deal.doubled_echo(now);
             hand.rests_until = now + FILE_REST;
             hand.window.collapse();
         }

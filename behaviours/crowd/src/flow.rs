@@ -147,11 +147,7 @@ impl CrowdFlow {
     /// Whether piece `number` is needless once the open requests are answered. Its supplier has
     /// `stated` these groups.
     pub(crate) fn will_rebuild(&self, number: u64, stated: &[ParityGroup]) -> bool {
-        let held = self
-            .protected
-            .range(number..)
-            .next()
-            .map(|(_, group)| group);
+        let held = self.group_of(number);
         let expected = self
             .expected
             .iter()
@@ -160,9 +156,15 @@ impl CrowdFlow {
 
         let is_coming = |other| self.held.contains(other) || self.requested.contains(&other);
         expected
-            .chain(held)
+            .chain(&held)
             .chain(own)
             .any(|group| group.yields(number, is_coming))
+    }
+
+    /// The group of piece `number`, if its parity is held.
+    pub(crate) fn group_of(&self, number: u64) -> Option<ParityGroup> {
+        let (_, &group) = self.protected.range(number..).next()?;
+        (group.data().start <= number).then_some(group)
     }
 
     /// The latest groups whose parity is among `offers`, and which a partner that `has` these

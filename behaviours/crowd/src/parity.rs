@@ -29,6 +29,35 @@ impl ParityGroup {
     }
 }
 
+/// How a partner has come by a piece, as far as its offers show.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Holding {
+    Lacking,
+    /// It has all data of the group, which it could get without this piece.
+    Implied,
+    Received,
+}
+
+impl Holding {
+    pub(crate) fn of(
+        number: u64,
+        group: Option<ParityGroup>,
+        offers: impl Fn(u64) -> bool,
+    ) -> Self {
+        let is_parity = group.is_some_and(|group| group.parity == number);
+        let is_implied = group.is_some_and(|group| group.yields(number, &offers));
+
+        // Members rebuild data, but never parity.
+        if offers(number) && (is_parity || !is_implied) {
+            Self::Received
+        } else if is_implied {
+            Self::Implied
+        } else {
+            Self::Lacking
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

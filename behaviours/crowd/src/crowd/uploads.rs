@@ -10,7 +10,7 @@ use crate::{
     command::{Output, PieceId, StoredPiece},
     dealer::Dealer,
     kind::Bulk,
-    parity::ParityGroup,
+    parity::{Holding, ParityGroup},
     partner::{Partner, Upload, push_number},
     rank::Rank,
     set::PieceSet,
@@ -156,11 +156,9 @@ impl Crowd {
             };
 
             let bytes_of = |number| flow.bytes_of(number);
-            // A partner that has all data pieces of a group never requests its parity.
             let has = |partner: &Partner, number| {
                 let offers = |number| partner.offers(PieceId { flow: tag, number });
-                let group = flow.protected.get(&number);
-                offers(number) || group.is_some_and(|group| group.data().all(offers))
+                Holding::of(number, flow.group_of(number), offers)
             };
             let revealed = dealer.review(now, self.bulk, &self.partners, has, bytes_of);
             flow.news.extend(revealed);

@@ -3,6 +3,7 @@
 use super::*;
 use crate::{
     kind::PIECE_BYTES,
+    parity::ParityGroup,
     wire::{Announcement, Standing},
 };
 
@@ -16,6 +17,7 @@ struct Table {
     now: Time,
     bulk: Bulk,
     dealer: Dealer,
+    group: Option<ParityGroup>,
     partners: BTreeMap<NodeId, Partner>,
 }
 
@@ -35,6 +37,7 @@ impl Table {
             now,
             bulk,
             dealer: Dealer::new(),
+            group: None,
             partners: (1..=partners).map(partner).collect(),
         };
         table.announce(&table.peers(), 0..0);
@@ -88,7 +91,11 @@ impl Table {
     fn review_after(&mut self, ms: u64) -> Vec<u64> {
         self.now = self.now + Duration::from_millis(ms);
         let (dealer, partners) = (&mut self.dealer, &self.partners);
-        let has = |partner: &Partner, number| partner.offers(PieceId { flow: FLOW, number });
+        let has = |partner: &Partner, number| {
+            Holding::of(number, self.group, |number| {
+                partner.offers(PieceId { flow: FLOW, number })
+            })
+        };
         dealer.review(self.now, self.bulk, partners, has, |_| PIECE_BYTES)
     }
 
@@ -161,6 +168,26 @@ fn new_greetings_neither_avoid_nor_clear_a_bad_record() {
     table.dealer.on_partner_gone(table.now, silent);
 
     assert!((1..9).all(|number| table.publish(number).unwrap() != silent));
+}
+
+#[test]
+fn parity_does_not_hide_a_withholder() {
+    let mut table = Table::new(STREAM, 8);
+    table.group = Some(ParityGroup {
+        parity: 3,
+        count: 3,
+    });
+    let hands = [0, 1, 2, 3].map(|number| table.publish(number).unwrap());
+
+    let peers = table.peers();
+    table.announce(&peers[..4], 1..3);
+    table.announce(&peers[4..], 2..4);
+    table.review_after(600);
+    table.announce(&peers, 0..4);
+    table.review_after(200);
+
+    assert_eq!(table.deal(0), None);
+    assert!((4..11).all(|number| table.publish(number).unwrap() != hands[0]));
 }
 
 #[test]
