@@ -187,7 +187,7 @@ impl Crowd {
     /// pieces. It then requests all but one of them.
     pub fn on_parity(&mut self, flow: u64, group: ParityGroup) {
         if let Some(state) = self.flows.get_mut(&flow) {
-            state.protected.insert(group.parity, group);
+            state.parities.held.insert(group.parity, group);
         }
     }
 

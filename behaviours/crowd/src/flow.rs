@@ -12,9 +12,9 @@ use crate::{
     command::StoredPiece,
     dealer::Dealer,
     kind::{Bulk, PIECE_BYTES},
-    parity::ParityGroup,
+    parity::{Parities, ParityGroup},
     set::{PieceSet, SUMMARY_WORDS_MAX, mask},
-    wire::{GROUPS_MAX, NUMBER_END},
+    wire::NUMBER_END,
 };
 
 /// A newcomer is also offered the pieces of this time before it joined, since both ends only
@@ -53,11 +53,7 @@ pub(crate) struct CrowdFlow {
     usual_bytes: usize,
     /// Of a stream: the held pieces.
     pub(crate) live: BTreeMap<u64, StoredPiece>,
-    /// Of a stream: the groups whose parity is held, by its number.
-    pub(crate) protected: BTreeMap<u64, ParityGroup>,
-    /// The groups whose parity is requested, as its supplier has stated them. Each counts only
-    /// while that request is in time, so a false one does no more harm than a withheld piece.
-    expected: Vec<ParityGroup>,
+    pub(crate) parities: Parities,
     /// Present at the source.
     pub(crate) dealer: Option<Box<Dealer>>,
 }
@@ -82,8 +78,7 @@ impl CrowdFlow {
             withheld: BTreeMap::new(),
             usual_bytes: PIECE_BYTES,
             live: BTreeMap::new(),
-            protected: BTreeMap::new(),
-            expected: Vec::new(),
+            parities: Parities::default(),
             dealer: None,
         }
     }
@@ -107,7 +102,9 @@ impl CrowdFlow {
     pub(crate) fn forget(&mut self, numbers: &Range<u64>) {
         self.held.remove(numbers);
         self.live.retain(|number, _| !numbers.contains(number));
-        self.protected.retain(|number, _| !numbers.contains(number));
+        self.parities
+            .held
+            .retain(|number, _| !numbers.contains(number));
         if let Some(dealer) = &mut self.dealer {
             dealer.forget(numbers);
         }
@@ -137,9 +134,11 @@ impl CrowdFlow {
 
     /// Records the request for piece `number` from a partner that has `stated` these groups.
     pub(crate) fn on_requested(&mut self, number: u64, stated: &[ParityGroup]) {
-        self.expected
+        self.parities
+            .expected
             .retain(|group| self.requested.contains(&group.parity));
-        self.expected
+        self.parities
+            .expected
             .extend(stated.iter().find(|group| group.parity == number));
         self.requested.insert(number);
     }
@@ -147,8 +146,9 @@ impl CrowdFlow {
     /// Whether piece `number` is needless once the open requests are answered. Its supplier has
     /// `stated` these groups.
     pub(crate) fn will_rebuild(&self, number: u64, stated: &[ParityGroup]) -> bool {
-        let held = self.group_of(number);
+        let held = self.parities.group_of(number);
         let expected = self
+            .parities
             .expected
             .iter()
             .filter(|group| self.requested.contains(&group.parity));
@@ -159,32 +159,6 @@ impl CrowdFlow {
             .chain(&held)
             .chain(own)
             .any(|group| group.yields(number, is_coming))
-    }
-
-    /// The group of piece `number`, if its parity is held.
-    pub(crate) fn group_of(&self, number: u64) -> Option<ParityGroup> {
-        let (_, &group) = self.protected.range(number..).next()?;
-        (group.data().start <= number).then_some(group)
-    }
-
-    /// The latest groups whose parity is among `offers`, and which a partner that `has` these
-    /// pieces may still request.
-    pub(crate) fn open_groups(
-        &self,
-        offers: &PieceSet,
-        has: impl Fn(u64) -> bool,
-    ) -> Vec<ParityGroup> {
-        let is_open = |group: &ParityGroup| {
-            let is_passed = has(group.parity + 1) && group.data().all(&has);
-            offers.contains(group.parity) && !has(group.parity) && !is_passed
-        };
-        self.protected
-            .values()
-            .rev()
-            .copied()
-            .filter(is_open)
-            .take(GROUPS_MAX)
-            .collect()
     }
 
     /// Whether `offers` has a piece that is missing and wanted, be it requested or not.

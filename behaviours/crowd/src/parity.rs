@@ -1,7 +1,12 @@
 //! The parity of a stream: any one piece of a group follows from the others, so a member requests
 //! one piece fewer.
 
-use std::ops::{Range, RangeInclusive};
+use std::{
+    collections::BTreeMap,
+    ops::{Range, RangeInclusive},
+};
+
+use crate::{set::PieceSet, wire::GROUPS_MAX};
 
 /// A piece of parity, and the data pieces just before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +31,44 @@ impl ParityGroup {
 
     const fn pieces(self) -> RangeInclusive<u64> {
         self.data().start..=self.parity
+    }
+}
+
+/// The parity groups that a node knows of one stream. Bounded by its pieces and requests.
+#[derive(Debug, Default)]
+pub(crate) struct Parities {
+    /// The groups whose parity is held, by its number.
+    pub(crate) held: BTreeMap<u64, ParityGroup>,
+    /// The groups whose parity is requested, as its supplier has stated them. Each counts only
+    /// while that request is in time, so a false one does no more harm than a withheld piece.
+    pub(crate) expected: Vec<ParityGroup>,
+}
+
+impl Parities {
+    /// The group of piece `number`, if its parity is held.
+    pub(crate) fn group_of(&self, number: u64) -> Option<ParityGroup> {
+        let (_, &group) = self.held.range(number..).next()?;
+        (group.data().start <= number).then_some(group)
+    }
+
+    /// The latest groups whose parity is among `offers`, and which a partner that `has` these
+    /// pieces may still request.
+    pub(crate) fn open_groups(
+        &self,
+        offers: &PieceSet,
+        has: impl Fn(u64) -> bool,
+    ) -> Vec<ParityGroup> {
+        let is_open = |group: &ParityGroup| {
+            let is_passed = has(group.parity + 1) && group.data().all(&has);
+            offers.contains(group.parity) && !has(group.parity) && !is_passed
+        };
+        self.held
+            .values()
+            .rev()
+            .copied()
+            .filter(is_open)
+            .take(GROUPS_MAX)
+            .collect()
     }
 }
 

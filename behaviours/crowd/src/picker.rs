@@ -182,7 +182,7 @@ mod tests {
     #[test]
     fn parity_replaces_the_last_request_of_its_group() {
         let mut flow = flow();
-        flow.protected.insert(13, GROUP);
+        flow.parities.held.insert(13, GROUP);
         flow.held.insert(13);
         flow.held.insert(10);
         assert_eq!(pick(&flow, &[12], &[]), Some(12));

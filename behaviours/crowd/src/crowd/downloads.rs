@@ -37,7 +37,7 @@ impl Crowd {
         if let Some(partner) = from.and_then(|from| self.partners.get_mut(&from))
             && let Some(latest) = partner.announcement(piece.id.flow)
             && let Some(stated) = latest.groups.iter().find(|group| group.parity == number)
-            && flow.protected.get(&number) != Some(stated)
+            && flow.parities.held.get(&number) != Some(stated)
         {
             partner.supply.on_failure(now);
         }

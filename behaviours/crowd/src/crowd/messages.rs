@@ -60,7 +60,7 @@ impl Crowd {
                         number,
                     })
                 };
-                announcement.groups = flow.open_groups(&announcement.offers, has);
+                announcement.groups = flow.parities.open_groups(&announcement.offers, has);
                 announcement.wanted = if self.bulk.is_file() {
                     flow.wanted.clone()
                 } else {

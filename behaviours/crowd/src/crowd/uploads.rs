@@ -64,7 +64,9 @@ impl Crowd {
 
         let parity = piece.id.number;
         dealer.publish(now, self.bulk, parity, 1);
-        flow.protected.insert(parity, ParityGroup { parity, count });
+        flow.parities
+            .held
+            .insert(parity, ParityGroup { parity, count });
         flow.store(self.bulk, piece);
         self.deal(now);
         true
@@ -158,7 +160,7 @@ impl Crowd {
             let bytes_of = |number| flow.bytes_of(number);
             let has = |partner: &Partner, number| {
                 let offers = |number| partner.offers(PieceId { flow: tag, number });
-                Holding::of(number, flow.group_of(number), offers)
+                Holding::of(number, flow.parities.group_of(number), offers)
             };
             let revealed = dealer.review(now, self.bulk, &self.partners, has, bytes_of);
             flow.news.extend(revealed);

@@ -105,10 +105,8 @@ pub(super) struct Estimator {
     has_demand: bool,
     /// The rate of the last sample, if the line was full.
     full_rate: Option<u64>,
-    /// The rate at which the line was last measured.
+    /// The rate at which the line was last measured; 0 if it never was.
     measured_rate: u64,
-    /// Whether the line has been full in this run.
-    was_measured: bool,
     confirmed_until: Time,
     full_until: Time,
     cut_at: Option<Time>,
@@ -172,7 +170,7 @@ impl Estimator {
     pub(super) fn restored(estimate: LineEstimate) -> Self {
         Self {
             estimate,
-            measured_rate: estimate.bytes_per_s,
+            measured_rate: u64::from(estimate.is_measured) * estimate.bytes_per_s,
             ..Self::default()
         }
     }
@@ -198,7 +196,7 @@ impl Estimator {
     }
 
     pub(super) const fn was_measured(&self) -> bool {
-        self.was_measured
+        self.measured_rate > 0
     }
 
     pub(super) const fn acked(&self) -> u64 {
@@ -433,7 +431,6 @@ impl Estimator {
 
     fn measure(&mut self, now: Time, bytes_per_s: u64) {
         self.measured_rate = bytes_per_s;
-        self.was_measured = true;
         self.estimate = LineEstimate {
             bytes_per_s: bytes_per_s.max(1),
             is_measured: true,
