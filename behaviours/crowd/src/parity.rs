@@ -6,7 +6,10 @@ use std::{
     ops::{Range, RangeInclusive},
 };
 
-use crate::{set::PieceSet, wire::GROUPS_MAX};
+use crate::set::PieceSet;
+
+/// Maximum parity groups in an announcement. Overflow: the oldest are left out.
+pub(crate) const GROUPS_MAX: usize = 8;
 
 /// A piece of parity, and the data pieces just before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use std::{ops::Range, time::Duration};
 use opus_core::Malformed;
 
 use crate::{
-    parity::ParityGroup,
+    parity::{GROUPS_MAX, ParityGroup},
     set::{PieceSet, SUMMARY_WORDS_MAX},
 };
 
@@ -24,8 +24,6 @@ use crate::{
 pub(crate) const NOTES_MAX: usize = 8;
 /// Maximum numbers in a list, which is also the most requests that a partner has open.
 pub(crate) const NUMBERS_MAX: usize = 256;
-/// Maximum parity groups in an announcement. Overflow: the oldest are left out.
-pub(crate) const GROUPS_MAX: usize = 8;
 /// All piece numbers are below this, so that sums of them cannot overflow.
 pub(crate) const NUMBER_END: u64 = 1 << 63;
 
