@@ -76,6 +76,12 @@ export class Menus {
    */
   reset(captions = []) {
     this.#declaredCaptions = captions.map((it) => it.name);
+    // It may play before the next update, and its default tracks are not the viewer's choice.
+    this.#reapply();
+  }
+
+  #reapply() {
+    for (const menu of [this.#language, this.#subtitles, this.#quality]) menu.reapply();
   }
 
   /**
@@ -86,9 +92,7 @@ export class Menus {
    */
   update(hls, video) {
     // A player that fails or starts selects tracks by itself.
-    if (video.error || video.readyState < video.HAVE_CURRENT_DATA) {
-      for (const menu of [this.#language, this.#subtitles, this.#quality]) menu.reapply();
-    }
+    if (video.error || video.readyState < video.HAVE_CURRENT_DATA) this.#reapply();
     const languages = hls.audioTracks.map((it) => it.name);
     this.#language.update(languages, hls.audioTrack, (index) => (hls.audioTrack = index));
     const qualities = ["Automatic", ...hls.levels.map(qualityName)];

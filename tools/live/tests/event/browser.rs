@@ -134,6 +134,10 @@ fn viewer_chooses_language_and_position_and_sees_the_programme() {
             ("", "badge('behind')"),
             ("click('catch-up')", "badge('Live')"),
             ("lag()", "badge('behind')"),
+            (
+                "void restartAtOnce()",
+                "window.restartedWith === 'Interpreter'",
+            ),
         ] {
             browser.eval(action).await;
             until(result, async || browser.eval(result).await == true).await;

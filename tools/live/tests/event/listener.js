@@ -22,6 +22,22 @@
       option.selected = true;
       option.parentElement.dispatchEvent(new Event("change"));
     },
+    // Replaces the player between two updates of the menus, and notes the new one's language.
+    async restartAtOnce() {
+      const script = document.querySelector("script[type=module]");
+      const { Menus } = await import(new URL("menus.mjs", script.src));
+      const menus = new Menus();
+      const audioTracks = [{ name: "Speaker" }, { name: "Interpreter" }];
+      const player = { audioTracks, audioTrack: 1, levels: [], subtitleTracks: [] };
+      const playing = { textTracks: [] };
+      window.choose("Interpreter");
+      menus.update(player, playing);
+
+      player.audioTrack = 0;
+      menus.reset();
+      menus.update(player, playing);
+      window.restartedWith = audioTracks[player.audioTrack].name;
+    },
     // Whether the loudest tone has this frequency.
     hears(hertz) {
       const levels = new Float32Array(analyser.frequencyBinCount);
