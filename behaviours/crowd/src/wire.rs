@@ -80,8 +80,8 @@ pub struct Standing {
     pub is_stalled: bool,
     /// Its part in an overload of a stream.
     pub feeding: Feeding,
-    /// Its upload rate, as twice the binary logarithm of bytes per second. A high grade only
-    /// improves its place in an overload.
+    /// Its upload rate, as twice the binary logarithm of bytes per second. It sets its rank in an
+    /// overload, and a source avoids first receivers of a low grade.
     pub grade: u8,
 }
 
