@@ -337,8 +337,15 @@ impl Crowd {
     }
 
     /// An owner's policy does not restrict the node's own pieces.
-    fn may_serve(&self, flow: &CrowdFlow) -> bool {
-        self.standing.serves || flow.source == self.me
+    fn may_serve(&self, flow: &CrowdFlow, peer: NodeId) -> bool {
+        self.serves(peer) || flow.source == self.me
+    }
+
+    /// Whether `peer` gets the pieces of other senders from this node. A sender that spares its
+    /// line still serves a neighbour without another supplier.
+    fn serves(&self, peer: NodeId) -> bool {
+        let is_needed = || self.neighbours.contains(&peer) && self.is_dependent(peer);
+        self.standing.serves || (self.lends && is_needed())
     }
 
     fn arm_upkeep(&mut self, now: Time) {

@@ -4,10 +4,13 @@ mod net;
 
 use std::time::Duration;
 
-use opus_core::Time;
+use opus_core::{Seed, Time};
 
 use self::net::{Conduct, Member, Net, PIECE_BYTES, SOURCE, id};
-use crate::{Bulk, Output, PartnerStatus};
+use crate::{
+    Bulk, Crowd, Output, PartnerStatus,
+    wire::{Message, PartnerStep, Standing},
+};
 
 const STREAM: Bulk = Bulk::Stream {
     deadline: Duration::from_secs(4),
@@ -300,4 +303,32 @@ fn partner_counts_stay_bounded_in_a_large_crowd() {
         assert!(most <= limit, "member {index} had {most} partners");
         assert!(last >= 8, "member {index} has {last} partners");
     }
+}
+
+#[test]
+fn standby_serves_only_the_neighbour_that_depends_on_it() {
+    let (now, standby, dependent) = (Time::from_secs(1), 1, 2);
+    let mut crowd = Crowd::new(now, id(standby), STREAM, Seed::new(1).rng());
+    crowd.open_flow(now, 1, id(standby));
+    crowd.set_neighbours(now, [id(dependent)]);
+
+    for member in 2..6 {
+        let greeting = Message {
+            serial: 1,
+            step: PartnerStep::Greeting {
+                age: Duration::ZERO,
+                is_reply: false,
+            },
+            standing: Standing {
+                serves: true,
+                is_alone: member == dependent,
+                ..Standing::default()
+            },
+            notes: Vec::new(),
+        };
+        crowd.on_message(now, id(member), false, greeting);
+    }
+
+    let is_served = |&member: &usize| crowd.poll_message(now, id(member)).unwrap().standing.serves;
+    assert_eq!((2..6).filter(is_served).collect::<Vec<_>>(), [dependent]);
 }

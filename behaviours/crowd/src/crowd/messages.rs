@@ -77,14 +77,18 @@ impl Crowd {
             } else {
                 PartnerStep::Continuing
             },
-            standing: self.standing,
+            standing: Standing {
+                serves: self.serves(peer),
+                ..self.standing
+            },
             notes,
         })
     }
 
     /// All pieces of `flow` that this node would announce to `peer`.
     fn offers(&self, now: Time, flow: u64, peer: NodeId) -> PieceSet {
-        let Some(state) = self.flows.get(&flow).filter(|state| self.may_serve(state)) else {
+        let state = self.flows.get(&flow);
+        let Some(state) = state.filter(|state| self.may_serve(state, peer)) else {
             return PieceSet::default();
         };
 
@@ -214,15 +218,18 @@ impl Crowd {
         self.timers.announce = None;
 
         let mut due = Vec::new();
-        for (&flow, state) in &mut self.flows {
+        for flow in self.flows.keys().copied().collect::<Vec<_>>() {
+            let state = self.flows.get_mut(&flow).expect("listed above");
             let news = std::mem::take(&mut state.news);
-            if news.is_empty() || !(self.standing.serves || state.source == self.me) {
+            if news.is_empty() {
                 continue;
             }
 
+            let state = &self.flows[&flow];
             for (&peer, partner) in &self.partners {
                 let is_new = |&number: &u64| !partner.offers(PieceId { flow, number });
-                if peer == state.source || news.iter().any(is_new) {
+                let is_of_use = peer == state.source || news.iter().any(is_new);
+                if is_of_use && self.may_serve(state, peer) {
                     due.push((peer, flow));
                 }
             }

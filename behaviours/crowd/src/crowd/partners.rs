@@ -266,9 +266,8 @@ impl Crowd {
         let senders = self.partners.keys().filter(|&&peer| self.is_source(peer));
         let others = self.partners.iter();
         let others = others.filter(|&(&peer, partner)| partner.serves() && !self.is_source(peer));
-        let is_needed = self.neighbours.iter().any(|&peer| self.is_dependent(peer));
 
-        !is_needed && others.count() >= senders.count().max(1)
+        others.count() >= senders.count().max(1)
     }
 
     /// Whether `peer` stays a partner whatever it delivers.

@@ -182,7 +182,8 @@ impl Crowd {
 
     pub(super) fn on_request(&mut self, now: Time, from: NodeId, piece: PieceId) {
         let flow = self.flows.get(&piece.flow);
-        let Some(flow) = flow.filter(|flow| self.may_serve(flow) && flow.can_serve(piece.number))
+        let Some(flow) =
+            flow.filter(|flow| self.may_serve(flow, from) && flow.can_serve(piece.number))
         else {
             if self.flows.contains_key(&piece.flow) {
                 self.announce_to(from, piece.flow);
