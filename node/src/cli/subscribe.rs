@@ -23,7 +23,7 @@ use clap::Args;
 use opus_config::units;
 use opus_core::NodeId;
 use opus_ipc::{
-    client::{CallError, Client, Counts, Receiver},
+    client::{Client, Counts, Receiver},
     message::{As, NodeStatus},
 };
 use serde_json::json;
@@ -32,7 +32,10 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use self::{download::FileDownload, writer::Writer};
+use self::{
+    download::{FileDownload, abandonment},
+    writer::Writer,
+};
 use super::{
     args::Global,
     executor::{Signal, Signals, run_to_end},
@@ -177,11 +180,18 @@ async fn receive(
         return Ok(None);
     }
     let (activity, mut activities) = watch::channel(Counts::default());
-    let source = download.source.clone();
-    let mut receiving = pin!(write_all(receiver, writer, &activity, &source, args));
+    let (source, is_abandoned) = (download.source.clone(), download.is_abandoned.clone());
+    let mut receiving = pin!(write_all(
+        receiver,
+        writer,
+        &activity,
+        &source,
+        &is_abandoned,
+        args
+    ));
     let is_file = args.needs_whole_stream();
     let signal = tokio::select! {
-        done = &mut receiving => return done.map(|()| None).map_err(Failure::from),
+        done = &mut receiving => return done.map(|()| None),
         () = writer.failed() => return Ok(None),
         never = explain_silence(client, activity.subscribe()) => match never {},
         never = download.follow(activity.subscribe()), if is_file => match never {},
@@ -203,11 +213,17 @@ async fn write_all(
     writer: &Writer,
     activity: &watch::Sender<Counts>,
     source: &watch::Sender<Option<NodeId>>,
+    is_abandoned: &watch::Sender<bool>,
     args: &SubscribeArgs,
-) -> Result<(), CallError> {
+) -> Result<(), Failure> {
     loop {
         let is_first = receiver.counts().frames == 0 && receiver.counts().gaps == 0;
-        let arrival = receiver.next().await?;
+        // The patience runs only while no frame waits, so a slow reader does not use it up.
+        let arrival = tokio::select! {
+            biased;
+            arrival = receiver.next() => arrival?,
+            failure = abandonment(is_abandoned, args.session.duration()) => return Err(failure),
+        };
         if is_first && receiver.counts().gaps > 0 && args.needs_whole_stream() {
             let failure = Failure::failed("the stream had begun, so its start is missing");
             print_error(

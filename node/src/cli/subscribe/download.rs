@@ -1,13 +1,16 @@
 //! Follows the file that `subscribe` receives: shows its progress, and checks its length.
 
-use std::convert::Infallible;
+use std::{convert::Infallible, time::Duration};
 
 use opus_core::NodeId;
 use opus_ipc::{
     client::{Client, Counts},
     message::crowd::{CROWD_FEATURE, FileLine},
 };
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 use crate::cli::{
     exit::Failure,
@@ -26,6 +29,8 @@ pub(super) struct FileDownload {
     style: ProgressStyle,
     /// The source of the latest frame. The node may also list files of earlier sources.
     pub(super) source: watch::Sender<Option<NodeId>>,
+    /// Whether the source has given up the file before this node had all of it.
+    pub(super) is_abandoned: watch::Sender<bool>,
     /// The latest file that began within the received frames.
     declared: Option<FileLine>,
     /// The length of the file with which the output began.
@@ -40,6 +45,7 @@ impl FileDownload {
             flow,
             style,
             source: watch::Sender::new(None),
+            is_abandoned: watch::Sender::new(false),
             declared: None,
             first_bytes: None,
         }
@@ -121,10 +127,34 @@ impl FileDownload {
         let received = files.clone().filter(|file| begins_within(file, counts));
         let latest = received.max_by_key(|file| file.first).copied();
         self.declared = latest.or(self.declared);
+        self.is_abandoned
+            .send_replace(self.declared.as_ref().is_some_and(is_abandoned));
 
         let first = files.find(|file| Some(file.first) == counts.first);
         self.first_bytes = first.map(|file| file.bytes).or(self.first_bytes);
     }
+}
+
+/// Returns once the file has been abandoned for `patience`. A source whose node restarts continues
+/// within that time.
+pub(super) async fn abandonment(is_abandoned: &watch::Sender<bool>, patience: Duration) -> Failure {
+    let mut changes = is_abandoned.subscribe();
+    loop {
+        drop(changes.wait_for(|&is_abandoned| is_abandoned).await);
+
+        let resumed = changes.wait_for(|&is_abandoned| !is_abandoned);
+        if timeout(patience, resumed).await.is_err() {
+            let seconds = patience.as_secs();
+            let message = format!(
+                "the source stopped before the end of the file, and has not returned in {seconds} s"
+            );
+            return Failure::failed(message).help("send it again, or raise --patience");
+        }
+    }
+}
+
+const fn is_abandoned(file: &FileLine) -> bool {
+    !file.open && file.fetched < file.bytes
 }
 
 fn begins_within(file: &FileLine, counts: &Counts) -> bool {
@@ -168,6 +198,20 @@ mod tests {
         for other in [file(10, 501), file(10, 499), file(15, 500)] {
             assert!(compare(&other, &counts()).is_err(), "{other:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn abandoned_file_fails_only_after_an_unbroken_patience() {
+        let (patience, flag) = (Duration::from_secs(10), watch::Sender::new(true));
+        let mut failure = std::pin::pin!(abandonment(&flag, patience));
+        assert!(timeout(patience / 2, &mut failure).await.is_err());
+
+        flag.send_replace(false);
+        assert!(timeout(9 * patience, &mut failure).await.is_err());
+
+        flag.send_replace(true);
+        let failure = timeout(2 * patience, failure).await.unwrap();
+        assert!(failure.message.contains("in 10 s"), "{}", failure.message);
     }
 
     #[test]

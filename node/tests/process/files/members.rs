@@ -50,8 +50,13 @@ struct PausedReceiver {
 
 impl PausedReceiver {
     fn start(bench: &Bench, node: &str) -> Self {
+        Self::with_flags(bench, node, "")
+    }
+
+    fn with_flags(bench: &Bench, node: &str, flags: &str) -> Self {
+        let line = format!("--socket {node}/s subscribe film {flags}");
         Self {
-            running: Running::start(bench, &format!("--socket {node}/s subscribe film")),
+            running: Running::start(bench, line.trim_end()),
             received: Vec::new(),
         }
     }
@@ -181,11 +186,11 @@ async fn file_that_shrinks_fails_its_publisher() {
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn unreadable_spool_fails_its_publisher() {
+async fn unreadable_spool_fails_publisher_and_receiver() {
     let (bench, [a, _b, mut c]) = network(["a", "b", "c"], 2 * LARGE_BYTES).await;
     // Without room, this node fetches only a little ahead of its receiver.
     bench.json("--socket b/s limit --disk 10MB").await;
-    let mut receiver = PausedReceiver::start(&bench, "b");
+    let mut receiver = PausedReceiver::with_flags(&bench, "b", "--patience 3");
     let mut publisher = spawn(&bench, "publish", &format!("{PUBLISH} --sinks 1"));
     receiver.read(1 << 20).await;
 
@@ -207,12 +212,10 @@ async fn unreadable_spool_fails_its_publisher() {
 
     let mut discarded = tokio::io::sink();
     let reading = tokio::io::copy(&mut receiver.running.output, &mut discarded);
-    let status = tokio::select! {
-        status = publisher.ended() => status,
-        _ = reading => publisher.ended().await,
-    };
+    let (status, _) = tokio::join!(publisher.ended(), ends("the output", reading));
     assert_eq!(status.code(), Some(1));
     assert_has(&publisher.log(), "failed to read the file back");
+    assert_eq!(receiver.running.exit().await, 1);
     a.logs("failed to read a piece").await;
 }
 
