@@ -1,20 +1,28 @@
 //! One node's membership, and its decisions about peers.
 
-use std::collections::BTreeSet;
+mod doubt;
+mod statements;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use opus_apps::{App, Permit, PermitRole, Proof, REVOKED_MAX, owner_of};
 use opus_core::{Limits, Malformed, NodeId, codec};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use self::doubt::Doubt;
 use crate::{
     charter::ClosedNetwork,
     guests::{GuestList, Invitation, InviteError, Ticket},
+    roster::Roster,
+    statement::{Claim, ClaimKind, SelfDescription, Statement, StatementKey},
     wire::{Hello, HelloReply, Refusal},
 };
 
-/// Maximum expelled nodes of all charters. Overflow: only the next charter's nodes remain.
+/// Maximum nodes that only charters expel. Overflow: only the next charter's nodes remain.
 const EXPELLED_MAX: usize = 4 * REVOKED_MAX;
+/// Maximum certificates that wait for [`Admission::record_certificate`]. Overflow: one is dropped.
+const MET_MAX: usize = 1_024;
 
 /// A node's relation to its network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,17 +59,25 @@ pub struct Admission {
     stored: StoredAdmission,
     /// Counts the changes of `stored`.
     revision: u64,
+    pub(crate) roster: Roster,
+    /// The certificates of peers that the roster lacked when they connected.
+    met: BTreeMap<NodeId, Proof>,
+    description: Option<SelfDescription>,
+    /// The profiles that this run has signed.
+    profiles: u32,
 }
 
 #[derive(Default, Serialize, Deserialize)]
 struct StoredAdmission {
     charter: Option<ByteBuf>,
-    /// The nodes that any charter has listed. A charter from the other side of a partition may
-    /// lack some, and must not readmit them.
+    /// The nodes that a statement or any charter expels. A charter from the other side of a
+    /// partition may lack some, and must not readmit them.
     expelled: BTreeSet<NodeId>,
     certificate: Option<Proof>,
     joined_s: Option<u64>,
     guests: GuestList,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    doubt: Option<Doubt>,
 }
 
 impl Admission {
@@ -85,6 +101,10 @@ impl Admission {
             listed: BTreeSet::new(),
             stored: StoredAdmission::default(),
             revision: 0,
+            roster: Roster::new(),
+            met: BTreeMap::new(),
+            description: None,
+            profiles: 0,
         }
     }
 
@@ -120,13 +140,25 @@ impl Admission {
             reply.refusal = Some(Refusal::OtherNetwork);
         } else if let Some(secret) = hello.ticket {
             match self.admit(now_s, peer, secret.into_array()) {
-                Ok(certificate) => reply.certificate = Some(certificate),
+                Ok(certificate) => reply.certificate = certificate,
                 Err(refusal) => reply.refusal = Some(refusal),
             }
-        } else if self.ticket_for(peer).is_none() {
+        } else if self.membership() == Membership::Member || self.ticket_for(peer).is_none() {
             // A new node can check its inviter only with the charter from the reply.
             let checked = inviter.map_or(Err(Refusal::Stranger), |it| self.check(peer, it));
             reply.refusal = checked.err();
+            if checked.is_ok() && inviter.is_some_and(|signer| self.expelled().contains(&signer)) {
+                reply.certificate = self.renewal_of(peer).cloned();
+            }
+        }
+
+        if let Some(inviter) = inviter {
+            let expulsion = |node| {
+                self.roster
+                    .get(StatementKey::plain(node, ClaimKind::Expelled))
+            };
+            let expulsion = expulsion(peer).or_else(|| expulsion(inviter));
+            reply.expulsion = expulsion.map(|statement| statement.encode().into());
         }
         let is_known = inviter.is_some() || reply.certificate.is_some();
         if is_known && hello.version < self.version() {
@@ -148,20 +180,38 @@ impl Admission {
         if let Some(charter) = &received.charter {
             self.learn(charter);
         }
-        if self.ticket_for(peer).is_some() {
+        if let Some(Ok(expulsion)) = received.expulsion.map(|bytes| Statement::decode(&bytes)) {
+            self.accept(now_s, expulsion, Some(peer))
+                .map_err(|_| Refusal::Stranger)?;
+        }
+
+        let has_asked = self.ticket_for(peer).is_some();
+        let is_void = self.membership() == Membership::InviterExpelled;
+        if has_asked {
             self.refusal = received.refusal;
-            if let Some(certificate) = received.certificate {
-                self.adopt(now_s, certificate)
-                    .map_err(|_| Refusal::Stranger)?;
-            }
+        }
+        if let Some(certificate) = received.certificate
+            && (has_asked || is_void)
+        {
+            self.adopt(now_s, certificate)
+                .map_err(|_| Refusal::Stranger)?;
         }
         if let Some(refusal) = received.refusal.or(sent.refusal) {
             return Err(refusal);
         }
+
         let certificate = sent.certificate.as_ref().or(hello.certificate.as_ref());
-        let inviter = certificate.and_then(|it| self.signer(peer, it));
-        let inviter = inviter.ok_or(Refusal::Stranger)?;
-        self.check(peer, inviter).map(|()| inviter)
+        let certificate = certificate.ok_or(Refusal::Stranger)?;
+        let inviter = self.signer(peer, certificate).ok_or(Refusal::Stranger)?;
+        self.check(peer, inviter)?;
+
+        if !self.knows_certificate(peer, inviter) {
+            if self.met.len() >= MET_MAX {
+                self.met.pop_first();
+            }
+            self.met.insert(peer, certificate.clone());
+        }
+        Ok(inviter)
     }
 
     /// Applies a signed charter. Returns whether the network key has signed it.
@@ -170,14 +220,13 @@ impl Admission {
             return false;
         };
         let listed = std::mem::take(&mut charter.spec.revoked);
-        if self.stored.expelled.len() > EXPELLED_MAX {
-            self.stored.expelled.clone_from(&self.listed);
+        if self.expelled().len() > EXPELLED_MAX + self.roster.count(ClaimKind::Expelled) {
+            self.stored.expelled.retain(|node| {
+                self.listed.contains(node) || self.roster.has(*node, ClaimKind::Expelled)
+            });
         }
         for &node in &listed {
-            if self.stored.expelled.insert(node) {
-                self.stored.guests.cancel_code_of(node);
-                self.revision += 1;
-            }
+            self.expel(node);
         }
         if charter.spec.version > self.version() {
             self.stored.charter = Some(signed.to_vec().into());
@@ -190,7 +239,9 @@ impl Admission {
 
     /// Makes this node an inviter, which signs its own certificate. It must know a charter.
     pub fn appoint(&mut self, now_s: u64, permit: Permit) -> Result<(), AppointError> {
-        self.adopt(now_s, Proof::sign(permit, &self.me.0, &self.secret))
+        self.adopt(now_s, Proof::sign(permit, &self.me.0, &self.secret))?;
+        self.announce_guests();
+        Ok(())
     }
 
     /// Registers a code.
@@ -204,13 +255,17 @@ impl Admission {
     /// Ends a code. Returns whether it is known.
     pub fn cancel(&mut self, id: &str) -> bool {
         let is_known = self.stored.guests.cancel(id);
-        self.revision += u64::from(is_known);
+        if is_known {
+            self.revision += 1;
+            self.state(self.me, Claim::CodeEnded(id.to_owned()));
+        }
         is_known
     }
 
     /// Checks that a connection may continue to `peer`, whose certificate is from `inviter`.
     pub fn check(&self, peer: NodeId, inviter: NodeId) -> Result<(), Refusal> {
-        if self.expelled().contains(&peer) || self.expelled().contains(&inviter) {
+        let is_void = self.expelled().contains(&inviter) && self.renewal_of(peer).is_none();
+        if self.expelled().contains(&peer) || is_void {
             Err(Refusal::Expelled)
         } else if self.membership() == Membership::Member {
             Ok(())
@@ -242,9 +297,35 @@ impl Admission {
         Some(self.stored.certificate.as_ref()?.permit().claim().node)
     }
 
-    /// Returns an expelled node that the newest charter lacks, so that new members would admit it.
+    /// Returns whether this member still has to exchange a new code for another certificate.
+    pub fn is_renewing(&self) -> bool {
+        let is_of_use = |ticket: Ticket| {
+            Some(ticket.inviter) != self.inviter() && !self.expelled().contains(&ticket.inviter)
+        };
+        // An inviter would lose its permit.
+        self.membership() == Membership::Member
+            && self.inviter() != Some(self.me)
+            && self.refusal.is_none()
+            && self.ticket.is_some_and(is_of_use)
+    }
+
+    /// Returns the inviter's reason for refusing this node's ticket.
+    pub const fn refusal(&self) -> Option<Refusal> {
+        self.refusal
+    }
+
+    /// Returns the nodes in the newest charter.
+    pub const fn listed(&self) -> &BTreeSet<NodeId> {
+        &self.listed
+    }
+
+    /// Returns an expelled node that some members would admit, unless a new charter lists it.
     pub fn unlisted(&self) -> Option<NodeId> {
-        self.expelled().difference(&self.listed).next().copied()
+        let mut unlisted = self.expelled().difference(&self.listed).copied().peekable();
+        unlisted.peek()?;
+
+        let needs_charter = self.listed.len() < REVOKED_MAX && self.has_released_members();
+        unlisted.find(|&node| needs_charter || !self.roster.has(node, ClaimKind::Expelled))
     }
 
     pub const fn network(&self) -> &ClosedNetwork {
@@ -284,27 +365,52 @@ impl Admission {
         codec::encode(&self.stored)
     }
 
-    fn admit(&mut self, now_s: u64, peer: NodeId, secret: [u8; 16]) -> Result<Proof, Refusal> {
+    /// `Ok(None)`: the node should try again.
+    fn admit(
+        &mut self,
+        now_s: u64,
+        peer: NodeId,
+        secret: [u8; 16],
+    ) -> Result<Option<Proof>, Refusal> {
         let inviter = self.me;
         self.check(peer, inviter)?;
         let permit = self.permit().ok_or(Refusal::Unknown)?.clone();
-        let before = self.guests().admitted().len();
-        self.stored
-            .guests
-            .redeem(now_s, peer, &Ticket { inviter, secret })?;
-        self.revision += u64::from(self.guests().admitted().len() > before);
-        Ok(Proof::sign(permit, &peer.0, &self.secret))
+
+        let ticket = Ticket { inviter, secret };
+        if self.guests().guest(peer).is_none() {
+            if self.suspends(now_s, &ticket.id())? {
+                return Ok(None);
+            }
+            self.stored.guests.redeem(now_s, peer, &ticket)?;
+            self.revision += 1;
+            self.announce_guests();
+        }
+        Ok(Some(Proof::sign(permit, &peer.0, &self.secret)))
     }
 
     fn adopt(&mut self, now_s: u64, certificate: Proof) -> Result<(), AppointError> {
         let signer = self.signer(self.me, &certificate);
-        signer
-            .filter(|it| !self.expelled().contains(it))
-            .ok_or(AppointError)?;
-        self.stored.certificate = Some(certificate);
+        let signer = signer.filter(|it| !self.expelled().contains(it));
+        let signer = signer.ok_or(AppointError)?;
+
+        self.ticket.take_if(|ticket| ticket.inviter == signer);
         self.stored.joined_s.get_or_insert(now_s);
         self.revision += 1;
+
+        // The earlier certificate serves again if the new inviter is expelled.
+        let earlier = self.stored.certificate.replace(certificate);
+        if let Some(earlier) = earlier.filter(|earlier| earlier.permit().claim().node != signer) {
+            self.state(self.me, Claim::Certificate(earlier));
+        }
         Ok(())
+    }
+
+    fn expel(&mut self, node: NodeId) {
+        if self.stored.expelled.insert(node) {
+            self.stored.guests.cancel_code_of(node);
+            self.revision += 1;
+            self.renew();
+        }
     }
 
     /// Returns this node's permit, if it is an inviter.
@@ -315,10 +421,11 @@ impl Admission {
     }
 
     fn ticket_for(&self, peer: NodeId) -> Option<Ticket> {
-        let is_needed = matches!(
+        let is_outside = matches!(
             self.membership(),
             Membership::Joining | Membership::Refused(_)
         );
+        let is_needed = is_outside || self.is_renewing();
         self.ticket.filter(|it| is_needed && it.inviter == peer)
     }
 

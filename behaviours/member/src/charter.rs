@@ -1,4 +1,4 @@
-//! The network key, and the two things that it signs: the charter and the permits of inviters.
+//! The network key, and what it signs: the charter, the permits of inviters, and statements.
 
 use std::collections::BTreeSet;
 
@@ -7,6 +7,8 @@ use opus_apps::{
     owner_of,
 };
 use opus_core::NodeId;
+
+use crate::statement::{Claim, Statement};
 
 const CHARTER_NAME: &str = "opus-charter";
 
@@ -84,6 +86,25 @@ impl NetworkKey {
             until_s: None,
         };
         Permit::sign(claim, CHARTER_NAME, &self.network.name, &self.secret)
+    }
+
+    /// Signs the statement that expels `node` for good.
+    pub fn expulsion(&self, node: NodeId) -> Statement {
+        self.sign(node, Claim::Expelled)
+    }
+
+    /// Signs a name from [`crate::names::name_from`]. The one with the latest `at_s` applies.
+    pub fn rename(&self, node: NodeId, name: String, at_s: u64) -> Statement {
+        self.sign(node, Claim::Renamed(name, at_s))
+    }
+
+    /// Signs the statement that takes `node` off the list, and frees its name.
+    pub fn forget(&self, node: NodeId, at_s: u64) -> Statement {
+        self.sign(node, Claim::Forgotten(at_s))
+    }
+
+    fn sign(&self, node: NodeId, claim: Claim) -> Statement {
+        Statement::sign(&self.network, &self.secret, node, claim)
     }
 }
 

@@ -122,6 +122,11 @@ impl GuestList {
         &self.admitted
     }
 
+    /// Returns the admission of `node`.
+    pub fn guest(&self, node: NodeId) -> Option<&Admitted> {
+        self.admitted.iter().find(|guest| guest.node == node)
+    }
+
     pub(crate) fn add(&mut self, now_s: u64, new: Invitation) -> Result<(), InviteError> {
         Invitation::check_label(new.label.as_deref().unwrap_or_default())?;
         // A repeated request must not renew the uses.
@@ -150,9 +155,37 @@ impl GuestList {
 
     /// Cancels the code that admitted `node`, so that its machine cannot return as another node.
     pub(crate) fn cancel_code_of(&mut self, node: NodeId) {
-        if let Some(admitted) = self.admitted.iter().find(|it| it.node == node) {
+        if let Some(admitted) = self.guest(node) {
             self.cancel(&admitted.invitation.clone());
         }
+    }
+
+    /// Adds a node that this inviter admitted after the backup from which it runs.
+    pub(crate) fn recover(&mut self, node: NodeId, code: &str, joined_s: u64) {
+        if self.guest(node).is_some() {
+            return;
+        }
+
+        let mut label = None;
+        if let Some(invitation) = self.invitations.iter_mut().find(|known| known.id() == code) {
+            invitation.uses_left = invitation.uses_left.saturating_sub(1);
+            label.clone_from(&invitation.label);
+        }
+        if !self.is_full() {
+            self.admitted.push(Admitted {
+                node,
+                invitation: code.to_owned(),
+                label,
+                joined_s,
+            });
+        }
+    }
+
+    /// Returns whether the code with this id has admitted several nodes, or still can.
+    pub(crate) fn is_shared(&self, id: &str) -> bool {
+        let uses = self.admitted.iter().filter(|guest| guest.invitation == id);
+        let mut open = self.invitations.iter().filter(|code| code.uses_left > 0);
+        uses.count() > 1 || open.any(|code| code.id() == id)
     }
 
     /// Counts a use of `ticket`. An admitted node needs none: its certificate was lost.
@@ -162,7 +195,7 @@ impl GuestList {
         node: NodeId,
         ticket: &Ticket,
     ) -> Result<(), Refusal> {
-        if self.admitted.iter().any(|it| it.node == node) {
+        if self.guest(node).is_some() {
             return Ok(());
         }
         if self.is_full() {

@@ -9,13 +9,22 @@
 //! [`HelloReply`]. [`Admission`] makes all decisions. Its driver carries the messages, stores the
 //! state, and spreads the charter.
 //!
-//! Source: `docs/security.md`, "Closed networks".
+//! All members also hold the *roster*: signed [`Statement`]s that name, renew and expel machines.
+//! It only grows, so any two copies merge. [`RosterGossip`] spreads it, and finds out on demand
+//! which machines are online. Released nodes know only the charter.
+//!
+//! Source: `docs/security.md`, "Closed networks", and `docs/internals/roster.md`.
 
 #![forbid(unsafe_code)]
 
 mod admission;
 mod charter;
+mod gossip;
 mod guests;
+mod machines;
+pub mod names;
+mod roster;
+mod statement;
 #[cfg(test)]
 mod tests;
 mod wire;
@@ -23,6 +32,10 @@ mod wire;
 pub use self::{
     admission::{Admission, AppointError, Membership},
     charter::{ClosedNetwork, NetworkKey},
+    gossip::{RosterCommand, RosterGossip, RosterMessage, SharedAdmission},
     guests::{ADMITTED_MAX, Admitted, GuestList, Invitation, InviteError, Ticket},
+    machines::{MachineRecord, MachineState},
+    roster::{EXPULSIONS_MAX, StatementError},
+    statement::{SelfDescription, Statement},
     wire::{Hello, HelloReply, LIMITS, Refusal},
 };

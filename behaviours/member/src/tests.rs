@@ -1,5 +1,7 @@
 //! Each rule of admission, between two nodes.
 
+mod roster;
+
 use opus_apps::{Proof, owner_of};
 use opus_core::NodeId;
 

@@ -30,10 +30,14 @@ pub struct Hello {
 pub struct HelloReply {
     /// Present if the sender will close the connection.
     pub refusal: Option<Refusal>,
-    /// The receiver's new certificate. The sender must store its state before this leaves.
+    /// The receiver's new certificate, for its ticket or from the roster. The sender must store
+    /// its state before this leaves.
     pub certificate: Option<Proof>,
     /// The sender's charter, if it is newer. Strangers do not get it.
     pub(crate) charter: Option<ByteBuf>,
+    /// The encoded statement that expels the receiver or its inviter. The charter may lack it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) expulsion: Option<ByteBuf>,
 }
 
 /// Why a connection is refused.

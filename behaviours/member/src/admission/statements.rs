@@ -1,0 +1,358 @@
+//! Verifies the statements of others and acts on them, and makes those of this node.
+
+use std::collections::BTreeSet;
+
+use opus_apps::{PermitRole, Proof};
+use opus_core::{Limits, Malformed, NodeId};
+
+use super::{Admission, Membership};
+use crate::{
+    guests::{Admitted, InviteError},
+    machines::{self, MachineRecord, MachineState},
+    names,
+    roster::{Roster, StatementError},
+    statement::{Claim, ClaimKind, SelfDescription, Statement, StatementKey},
+};
+
+/// A sighting from further in the future would hide all later ones, seconds.
+const CLOCK_LEAD_MAX_S: u64 = 3_600;
+/// Profiles that one run signs. Two nodes with one identity would otherwise outbid each other.
+const PROFILES_MAX: u32 = 16;
+
+impl Admission {
+    /// Bounds on the result of [`Self::encode_roster`].
+    pub const ROSTER_LIMITS: Limits = Roster::LIMITS;
+
+    /// Adopts the result of [`Self::encode_roster`]. Call it after [`Self::restore`].
+    pub fn restore_roster(&mut self, bytes: &[u8]) -> Result<(), Malformed> {
+        self.roster = Roster::decode(bytes)?;
+
+        // The two files are written one after the other.
+        let keys: Vec<_> = self
+            .roster
+            .after(0)
+            .map(|entry| entry.statement.key())
+            .collect();
+        for key in keys {
+            self.act_on(key);
+        }
+        Ok(())
+    }
+
+    /// Verifies and stores a statement. `from`: the peer that has sent it.
+    pub fn accept(
+        &mut self,
+        now_s: u64,
+        statement: Statement,
+        from: Option<NodeId>,
+    ) -> Result<(), StatementError> {
+        if !self.roster.is_news(&statement) {
+            return Ok(());
+        }
+
+        self.verify(now_s, &statement)?;
+        let key = statement.key();
+        self.roster.insert(statement, from)?;
+        self.act_on(key);
+        Ok(())
+    }
+
+    /// Sets what this node states about itself. An invalid host name is left out.
+    pub fn describe(&mut self, mut description: SelfDescription) {
+        description.host = description
+            .host
+            .and_then(|host| names::name_from(&host).ok());
+        self.description = Some(description);
+        self.announce_guests();
+    }
+
+    /// States that this node leaves the network.
+    pub fn leave(&mut self, now_s: u64) {
+        self.description.get_or_insert_default().has_left = true;
+        self.profiles = 0;
+        self.record_certificate(self.me);
+        self.announce_self(now_s);
+    }
+
+    /// Signs another certificate and the current name for each of `nodes`, so that they outlast
+    /// the expulsion of their inviter. Skips unknown and expelled nodes.
+    pub fn confirm(&mut self, now_s: u64, nodes: &[NodeId]) -> Result<(), InviteError> {
+        let permit = self.permit().ok_or(InviteError::NotInviter)?.clone();
+        for &node in nodes {
+            let record = self.machine(node);
+            if !self.roster.lists(node) || record.state == MachineState::Expelled {
+                continue;
+            }
+
+            let certificate = Proof::sign(permit.clone(), &node.0, &self.secret);
+            self.state(node, Claim::Certificate(certificate));
+            if !self.has_announced(node) {
+                let claim = Claim::Invited {
+                    inviter: self.me,
+                    name: record.name,
+                    code: None,
+                    at_s: now_s,
+                };
+                self.state(node, claim);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns all machines that were ever admitted or expelled, by their ids.
+    pub fn machines(&self) -> Vec<MachineRecord> {
+        machines::list(&self.roster, self.expelled())
+    }
+
+    /// Returns one of the [`Self::machines`], without checking whether its name is shared.
+    pub fn machine(&self, node: NodeId) -> MachineRecord {
+        machines::record(&self.roster, self.expelled(), node)
+    }
+
+    /// Returns whether `peer` has shown a permit of the network key, and is not expelled.
+    pub fn is_inviter(&self, peer: NodeId) -> bool {
+        let met = self.met.get(&peer);
+        let has_shown = met.is_some_and(|certificate| certificate.permit().claim().node == peer);
+        (has_shown || self.machine(peer).is_inviter) && !self.expelled().contains(&peer)
+    }
+
+    /// Returns whether a member may run a release that knows only the charter.
+    pub fn has_released_members(&self) -> bool {
+        self.machines().iter().any(|machine| {
+            machine.node != self.me
+                && machine.state == MachineState::Member
+                && machine.description.is_none()
+                && !machine.is_forgotten
+        })
+    }
+
+    /// Returns whether a statement expels `node`, and not only a charter.
+    pub fn has_expulsion(&self, node: NodeId) -> bool {
+        self.roster.has(node, ClaimKind::Expelled)
+    }
+
+    /// Returns a number that grows whenever [`Self::encode_roster`] is worth storing.
+    pub const fn roster_revision(&self) -> u64 {
+        self.roster.revision()
+    }
+
+    /// Returns the statements, which should survive a restart.
+    pub fn encode_roster(&self) -> Vec<u8> {
+        self.roster.encode()
+    }
+
+    /// Adds the certificate of this node or of a peer, unless its inviter has announced it.
+    /// Released inviters announce nothing.
+    pub(crate) fn record_certificate(&mut self, node: NodeId) {
+        let certificate = if node == self.me {
+            self.stored.certificate.clone()
+        } else {
+            self.met.remove(&node)
+        };
+
+        if let Some(certificate) = certificate
+            && !self.knows_certificate(node, certificate.permit().claim().node)
+        {
+            self.state(node, Claim::Certificate(certificate));
+        }
+    }
+
+    /// Signs a profile if the roster has none, an outdated one, or one that the key has forgotten.
+    pub(crate) fn announce_self(&mut self, now_s: u64) {
+        let Some(mut description) = self.description.clone() else {
+            return;
+        };
+        if self.membership() != Membership::Member || !self.roster.lists(self.me) {
+            return;
+        }
+
+        let record = self.machine(self.me);
+        if record.name.is_some() {
+            description.host = None;
+        }
+        let is_outdated = record.description.as_ref() != Some(&description);
+        if (is_outdated || record.is_forgotten) && self.profiles < PROFILES_MAX {
+            self.profiles += 1;
+            let at_s = now_s.max(record.changed_s.saturating_add(1));
+            self.state(self.me, Claim::Profile(description, at_s));
+        }
+    }
+
+    /// States when this node was last connected to each member that is not `present`.
+    pub(crate) fn report_absent(&mut self, present: &BTreeSet<NodeId>) {
+        for (node, at_s) in self.roster.contacts().clone() {
+            if !present.contains(&node) && self.roster.lists(node) {
+                self.state(node, Claim::Seen(at_s));
+            }
+        }
+    }
+
+    /// Announces this inviter, and names each guest that the roster lacks.
+    pub(super) fn announce_guests(&mut self) {
+        let Some(permit) = self.permit().cloned() else {
+            return;
+        };
+        self.state(self.me, Claim::Inviter(permit));
+
+        let guests = self.guests().admitted().iter();
+        let unannounced = guests.filter(|guest| !self.has_announced(guest.node));
+        let unannounced: Vec<Admitted> = unannounced.cloned().collect();
+        if unannounced.is_empty() {
+            return;
+        }
+
+        let current = self
+            .machines()
+            .into_iter()
+            .filter(MachineRecord::is_current);
+        let mut taken: BTreeSet<_> = current
+            .filter_map(|machine| Some(names::folded(&machine.name?)))
+            .collect();
+        for guest in unannounced {
+            let name = self.name_for(&guest, &mut taken);
+            let claim = Claim::Invited {
+                inviter: self.me,
+                name,
+                code: Some(guest.invitation),
+                at_s: guest.joined_s,
+            };
+            self.state(guest.node, claim);
+        }
+    }
+
+    /// Replaces this node's certificate if its inviter is expelled, and the roster has another.
+    pub(super) fn renew(&mut self) {
+        let is_void = self
+            .inviter()
+            .is_some_and(|inviter| self.expelled().contains(&inviter));
+        if is_void && let Some(renewal) = self.renewal_of(self.me).cloned() {
+            self.stored.certificate = Some(renewal);
+            self.revision += 1;
+        }
+    }
+
+    /// Returns a certificate of `node` from an inviter that is not expelled.
+    pub(super) fn renewal_of(&self, node: NodeId) -> Option<&Proof> {
+        self.roster.about(node).find_map(|statement| {
+            let Claim::Certificate(certificate) = &statement.claim else {
+                return None;
+            };
+            let inviter = certificate.permit().claim().node;
+            (!self.expelled().contains(&inviter)).then_some(certificate)
+        })
+    }
+
+    /// Whether the roster shows that `inviter` has admitted `node`.
+    pub(super) fn knows_certificate(&self, node: NodeId, inviter: NodeId) -> bool {
+        self.roster.about(node).map(Statement::key).any(|key| {
+            let is_own = key.kind == ClaimKind::Inviter && node == inviter;
+            is_own || (key.kind <= ClaimKind::Invited && key.detail == inviter.0)
+        })
+    }
+
+    /// Stores a claim of this node. A full roster drops it, which leaves the list incomplete.
+    pub(super) fn state(&mut self, node: NodeId, claim: Claim) {
+        let statement = if matches!(
+            claim,
+            Claim::Inviter(_) | Claim::Certificate(_) | Claim::Seen(_)
+        ) {
+            Statement::unsigned(node, claim)
+        } else {
+            Statement::sign(&self.network, &self.secret, node, claim)
+        };
+
+        assert!(statement.check().is_ok(), "own texts are valid");
+        self.roster.insert(statement, None).unwrap_or_default();
+    }
+
+    fn verify(&self, now_s: u64, statement: &Statement) -> Result<(), StatementError> {
+        let node = statement.node;
+        let is_founded = match &statement.claim {
+            Claim::Invited { inviter, .. } => self.roster.has(*inviter, ClaimKind::Inviter),
+            Claim::CodeEnded(_) => self.roster.has(node, ClaimKind::Inviter),
+            Claim::Profile(..) => self.roster.lists(node),
+            Claim::Seen(at_s) => {
+                self.roster.lists(node) && *at_s <= now_s.saturating_add(CLOCK_LEAD_MAX_S)
+            }
+            Claim::Inviter(_) | Claim::Certificate(_) => self.charter.is_some(),
+            Claim::Renamed(..) | Claim::Forgotten(_) | Claim::Expelled => true,
+        };
+        if !is_founded {
+            return Err(StatementError::Unfounded);
+        }
+
+        let mut is_signed = statement.has_signature(&self.network);
+        if let (Claim::Inviter(permit), Some(charter)) = (&statement.claim, &self.charter) {
+            is_signed &= permit
+                .verify(charter, &self.network.name, node, PermitRole::Serve, 0)
+                .is_ok();
+        } else if let Claim::Certificate(certificate) = &statement.claim {
+            is_signed &= self.signer(node, certificate).is_some();
+        }
+        is_signed.then_some(()).ok_or(StatementError::Forged)
+    }
+
+    /// The statements of this node matter to it after a restore.
+    fn act_on(&mut self, key: StatementKey) {
+        let (node, statement) = (key.node, self.roster.get(key).expect("it is stored"));
+        match &statement.claim.clone() {
+            Claim::Expelled => self.expel(node),
+            Claim::Certificate(_) if node == self.me => self.renew(),
+            Claim::CodeEnded(code) if node == self.me => {
+                self.revision += u64::from(self.stored.guests.cancel(code));
+            }
+            Claim::Invited {
+                inviter,
+                code: Some(code),
+                at_s,
+                ..
+            } if *inviter == self.me && self.guests().guest(node).is_none() => {
+                self.stored.guests.recover(node, code, *at_s);
+                if self.expelled().contains(&node) {
+                    self.stored.guests.cancel_code_of(node);
+                }
+                self.revision += 1;
+            }
+            Claim::Inviter(_)
+            | Claim::Certificate(_)
+            | Claim::Invited { .. }
+            | Claim::CodeEnded(_)
+            | Claim::Profile(..)
+            | Claim::Seen(_)
+            | Claim::Renamed(..)
+            | Claim::Forgotten(_) => {}
+        }
+    }
+
+    fn has_announced(&self, node: NodeId) -> bool {
+        let key = StatementKey {
+            node,
+            kind: ClaimKind::Invited,
+            detail: self.me.0,
+        };
+        self.roster.get(key).is_some()
+    }
+
+    /// A guest that has a name keeps it, unless its code has another label.
+    fn name_for(&self, guest: &Admitted, taken: &mut BTreeSet<String>) -> Option<String> {
+        let record = self.machine(guest.node);
+        let own = if record.is_current() {
+            record.name
+        } else {
+            None
+        };
+        let Some(label) = &guest.label else {
+            return own;
+        };
+        if let Some(own) = &own {
+            taken.remove(&names::folded(own));
+        }
+
+        let name =
+            names::free_name(label, self.guests().is_shared(&guest.invitation), taken).or(own);
+        if !self.expelled().contains(&guest.node) {
+            taken.extend(name.as_deref().map(names::folded));
+        }
+        name
+    }
+}
