@@ -8,6 +8,7 @@
 mod app_args;
 mod apps;
 mod args;
+mod backup;
 mod bridge;
 mod call;
 mod command;
@@ -20,6 +21,7 @@ mod dicast;
 mod doctor;
 mod executor;
 mod exit;
+mod expel;
 mod find;
 mod forward;
 mod gateway;
@@ -29,6 +31,7 @@ mod identify;
 mod invite;
 mod join;
 mod keys;
+mod leave;
 mod limit;
 mod market;
 mod members;
@@ -162,8 +165,11 @@ fn dispatch(cli: &Cli, output: &mut Output) -> Result<Exit, Failure> {
         Command::Create(args) => create::create(global, args),
         Command::Join(args) => invite::join(global, args),
         Command::Invite(args) => blocking(invite::invite(global, args, output)),
-        Command::Members => blocking(members::members(global, output)),
-        Command::Expel(args) => blocking(members::expel(global, args, output)),
+        Command::Members(args) => blocking(members::members(global, args, output)),
+        Command::Expel(args) => blocking(expel::expel(global, args, output)),
+        Command::Leave => leave::leave(global, output),
+        Command::Backup(args) => backup::backup(global, args, output),
+        Command::Restore(args) => backup::restore(global, args, output),
         Command::Limit(args) => blocking(limit::limit(global, args, output)),
         Command::Gateway(args) => blocking(gateway::gateway(global, args, output)),
         Command::Reload => blocking(limit::reload(global, output)),

@@ -37,7 +37,7 @@ use opus_runtime::{
 };
 use tokio::signal::unix::{SignalKind, signal};
 
-pub(crate) use self::admission::StartedBy;
+pub(crate) use self::admission::{StartedBy, leave_network};
 use self::{admission::Entrance, anchors::Anchors, error::system, files::Files};
 use crate::{invite::InviteLock, runner::Runner, systemd::Notifier};
 
@@ -77,7 +77,7 @@ pub(crate) async fn run(
     let mut files = Files::open(&dir, &config)?;
     settings.record_socket(&dir);
     let identity = files.identity.clone();
-    let mut entrance = Entrance::open(&dir, &config, &identity, started_by).await?;
+    let mut entrance = Entrance::open(&dir, &config, &files, started_by).await?;
     let (runtime, handle) = parts::build(&config, &files, entrance.gatekeeper.clone())?;
     drop(invite_lock);
     files.hand_over(&dir, &handle).await;
@@ -125,7 +125,12 @@ pub(crate) async fn run(
         let overlays = drain(&handle, &server, &mut files.anchors, limit);
         let ((), _) = tokio::join!(overlays, components);
         files.uplink.save(&handle).await;
-        tokio::join!(specs.flush(&handle), files.close(), limiter.close());
+        tokio::join!(
+            specs.flush(&handle),
+            files.close(),
+            limiter.close(),
+            entrance.close()
+        );
     };
     until_second_signal(drained, &mut signals).await;
     service.tunnels().close().await;

@@ -4,6 +4,7 @@
 //! components. [`names`] and [`gateway`] direct the clients of services to replicas. [`cli`] holds
 //! the commands, most of which call a running node over its socket.
 
+mod backup;
 pub mod cli;
 pub mod daemon;
 #[cfg(any(test, feature = "testing"))]

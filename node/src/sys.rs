@@ -57,6 +57,16 @@ pub(crate) fn check_writable(path: &Path) -> io::Result<()> {
     Ok(access(path, Access::WRITE_OK)?)
 }
 
+/// The machine's name, without its domain. Empty if the system does not tell.
+pub(crate) fn host_name() -> String {
+    let name = fs::read_to_string("/proc/sys/kernel/hostname").or_else(|_| {
+        let printed = std::process::Command::new("hostname").output()?.stdout;
+        Ok::<_, io::Error>(String::from_utf8_lossy(&printed).into_owned())
+    });
+    let name = name.unwrap_or_default();
+    name.trim().split('.').next().unwrap_or_default().to_owned()
+}
+
 pub(crate) fn let_all_read_new_files() {
     umask(Mode::WGRP | Mode::WOTH);
 }

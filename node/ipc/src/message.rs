@@ -15,6 +15,7 @@ pub mod frame;
 pub mod frames;
 pub mod lease;
 pub mod logs;
+pub mod machines;
 pub mod market;
 pub mod members;
 pub mod names;

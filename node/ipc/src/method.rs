@@ -246,6 +246,10 @@ macro_rules! for_each_added_method {
             AppRefresh, "app.refresh", App, AppRefresh, Reply<Refreshed>;
             BeginFile, "frames.begin_file", Component, BeginFile, Reply<Empty>;
             CrowdShow, "crowd.show", Component, OverlayShow, Reply<CrowdView>;
+            NetworkMachines, "network.machines", App, MachinesQuery, Reply<MachineList>;
+            NetworkAmend, "network.amend", Admin, NetworkAmend, Reply<Empty>;
+            NodeFind, "node.find", App, NodeFind, Reply<FoundNode>;
+            NodeRunning, "node.running", App, Empty, Reply<RunningApps>;
         }
     };
 }

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::{
     body::{Body, Raw},
-    message::{self, Code, frame},
+    message::{self, Code, frame, machines},
     method::for_each_method,
 };
 
@@ -104,6 +104,10 @@ pub const ADDED_TYPES: &[BodyTypes] = &[
     types::<message::refresh::AppRefresh, message::refresh::Refreshed>("app.refresh"),
     types::<message::crowd::BeginFile, message::Empty>("frames.begin_file"),
     types::<message::OverlayShow, message::crowd::CrowdView>("crowd.show"),
+    types::<machines::MachinesQuery, machines::MachineList>("network.machines"),
+    types::<machines::NetworkAmend, message::Empty>("network.amend"),
+    types::<machines::NodeFind, machines::FoundNode>("node.find"),
+    types::<message::Empty, machines::RunningApps>("node.running"),
 ];
 
 /// Returns the name and content of each file, sorted by name.

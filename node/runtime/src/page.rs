@@ -3,7 +3,8 @@
 //! The page is one HTML document with inline style and script. The script fetches the document
 //! again and copies the differences, so only the node formats numbers. Each field of the status
 //! appears once as `<data id="traffic.carried" value="123">`; the id is its path in
-//! `status --json`. All users of the machine can read the page, so it shows no addresses.
+//! `status --json`. All users of the machine can read the page, so it shows no addresses but
+//! those at which this node itself serves applications.
 
 use std::sync::LazyLock;
 
@@ -24,11 +25,13 @@ mod drawing;
 mod findings;
 mod lend;
 mod limits;
+mod machines;
 mod map;
 pub mod metrics;
 mod network;
 mod nodes;
 pub mod overview;
+mod running;
 #[cfg(any(test, feature = "testing"))]
 pub mod sample;
 #[cfg(test)]
@@ -70,7 +73,9 @@ pub fn render(status: &Status, overview: &Overview, now_s: u64) -> String {
                 (header())
                 main {
                     (summary(status))
-                    (network::section(status, overview, &index, now_s))
+                    (machines::section(overview, &index, now_s))
+                    (running::section(&overview.running))
+                    (network::section(status, overview, &index))
                     (trees::section(overview, &index))
                     (chart::section(&overview.history))
                     (apps::section(status))
@@ -91,15 +96,6 @@ fn header() -> Markup {
     html! {
         header {
             h1 { "Opus node" }
-            nav aria-label="Sections" {
-                a href="#network" { "Network" }
-                a href="#trees" { "Trees" }
-                a href="#traffic" { "Traffic" }
-                a href="#applications" { "Applications" }
-                a href="#limits" { "Limits" }
-                a href="#lend" { "Lend less" }
-                a href="#health" { "Health" }
-            }
             button #pause type="button" { "Pause updates" }
             p #notice role="status" {}
             p #spoken .unseen role="status" {}
@@ -190,11 +186,27 @@ fn bytes(path: &str, value: u64) -> Markup {
 }
 
 /// A landmark with its heading. The heading can take the focus from links and from the script.
-fn section(id: &str, title: &str, content: &Markup) -> Markup {
+fn lead_section(id: &str, title: &str, content: &Markup) -> Markup {
     html! {
         section aria-labelledby=(id) {
             h2 id=(id) tabindex="-1" { (title) }
             (content)
+        }
+    }
+}
+
+/// Like [`lead_section`], but folded away until the reader opens it.
+fn section(id: &str, title: &str, content: &Markup) -> Markup {
+    folded_section(id, title, content, false)
+}
+
+fn folded_section(id: &str, title: &str, content: &Markup, is_open: bool) -> Markup {
+    html! {
+        section .folded aria-labelledby=(id) {
+            details open[is_open] {
+                summary { h2 id=(id) tabindex="-1" { (title) } }
+                (content)
+            }
         }
     }
 }

@@ -13,6 +13,7 @@ use opus_core::{Contact, Hint, NodeId, Seed};
 use opus_dicast::Dicast;
 use opus_fetch::compat::Fetch;
 use opus_market::cell::Trader;
+use opus_member::RosterGossip;
 use opus_overlay::Overlay;
 use opus_poll::poll_swarm;
 use opus_probe::Probe;
@@ -78,6 +79,7 @@ mod relaying;
 pub mod replicas;
 mod routes;
 mod state;
+mod successor;
 mod trace;
 mod wired;
 
@@ -192,13 +194,11 @@ impl Runtime {
         let secret = secret_of(&parts.keypair).ok_or(StartError::Identity)?;
         let epoch = parts.machines.probe.epoch;
         configure_signers(&mut parts.machines, network, secret);
-        if let Some(gatekeeper) = &parts.gatekeeper {
-            parts.machines.site.charter = Some(gatekeeper.read().network().charter());
-            parts.transport = members_only(parts.transport, gatekeeper.clone());
-        }
+        let (mut parts, roster) = close_network(parts, me);
         let authority = parts.machines.authority;
         let prices = std::mem::take(&mut parts.machines.prices);
-        let machines = machines_of(parts.machines, me, parts.boots, seed, clock, &parts.guard);
+        let mut machines = machines_of(parts.machines, me, parts.boots, seed, clock, &parts.guard);
+        machines.roster = roster;
         let data = Arc::clone(&machines.data);
         let mut behaviour = Behaviour::new(
             &parts.keypair,
@@ -349,12 +349,28 @@ fn machines_of(
         site: Site::new(configs.site, contact, incarnation, seed),
         trader: Trader::new(configs.trader, me, rng("trader")),
         fetch: Fetch::new(configs.fetch, rng("fetch")),
+        roster: None,
         data: Arc::new(Data::new(
             Forward::new(configs.relay, me),
             clock,
             guard.traffic().clone(),
         )),
     }
+}
+
+/// In a closed network, admits only members, and builds the machine that lists them.
+fn close_network(mut parts: Parts, me: NodeId) -> (Parts, Option<RosterGossip>) {
+    let Some(gatekeeper) = parts.gatekeeper.clone() else {
+        return (parts, None);
+    };
+
+    parts.machines.site.charter = Some(gatekeeper.read().network().charter());
+    parts.transport = members_only(parts.transport, gatekeeper.clone());
+    let rng = parts.seed.derive("roster", 0).rng();
+    (
+        parts,
+        Some(RosterGossip::new(me, Arc::new(gatekeeper), rng)),
+    )
 }
 
 fn start_swarm(

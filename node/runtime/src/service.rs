@@ -58,6 +58,7 @@ mod keys;
 mod leases;
 mod lists;
 mod logs;
+mod machines;
 mod market;
 mod members;
 mod metrics;
@@ -74,6 +75,7 @@ mod refresh;
 mod request_counts;
 pub mod room;
 pub(crate) mod routes;
+mod running;
 mod shares;
 mod slow_clients;
 mod status;
@@ -239,6 +241,7 @@ impl Service for NodeService {
                     RELAY_FEATURE,
                     REFRESH_FEATURE,
                     CROWD_FEATURE,
+                    opus_ipc::message::machines::MACHINES_FEATURE,
                 ],
             ]
             .concat()
@@ -339,6 +342,7 @@ async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
 )]
 async fn dispatch_extended(state: &ServiceState, conn: &Arc<Conn>, request: Extended) {
     let (ctx, atts) = (&state.ctx, &state.attachments);
+    let (handle, role) = (&ctx.handle, conn.peer.role);
     if !matches!(request, Extended::NameSet(..)) {
         names::pin_on_use(ctx, request.app()).await;
     }
@@ -373,22 +377,22 @@ async fn dispatch_extended(state: &ServiceState, conn: &Arc<Conn>, request: Exte
             reply.end(async { ctx.shares()?.stop(&params.name).await }.await);
         }
         Extended::NetworkShow(_, reply) => reply.end(network::show(&ctx.handle).await),
-        Extended::NetworkUpdate(params, reply) => {
-            reply.end(network::update(&ctx.handle, params).await);
-        }
+        Extended::NetworkUpdate(params, reply) => reply.end(network::update(handle, params).await),
+        Extended::NetworkMachines(query, reply) => reply.end(machines::list(handle, query).await),
+        Extended::NetworkAmend(params, reply) => reply.end(machines::amend(handle, params).await),
+        Extended::NodeFind(params, reply) => reply.end(machines::find(ctx, role, params).await),
+        Extended::NodeRunning(_, reply) => reply.end(state.overview.running(ctx).await),
         Extended::ContentPut(params, reply) => reply.end(content::put(ctx, params).await),
         Extended::ContentWant(params, reply) => reply.end(content::want(ctx, params).await),
         Extended::ContentReport(params, reply) => reply.end(content::report(ctx, params)),
         Extended::ContentShow(params, reply) => reply.end(content::show(ctx, params).await),
         Extended::OverlayTree(params, reply) => {
-            reply.end(trees::tree(ctx, conn.peer.role, &params.app).await);
+            reply.end(trees::tree(ctx, role, &params.app).await);
         }
         Extended::AppRefresh(params, reply) => reply.end(refresh::refresh(ctx, &params.app).await),
         Extended::CrowdShow(params, reply) => reply.end(crowd::show(ctx, &params.app).await),
         Extended::NodeRelay(_, reply) => reply.end(status::relay(ctx).await),
-        Extended::NodePing(params, reply) => {
-            reply.end(ping::ping(ctx, conn.peer.role, params).await);
-        }
+        Extended::NodePing(params, reply) => reply.end(ping::ping(ctx, role, params).await),
         request => request.refuse(out_of_order()),
     }
 }

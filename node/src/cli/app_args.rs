@@ -179,7 +179,7 @@ pub(super) struct GrantArgs {
 pub(super) struct PermitArgs {
     /// Application, as name or name.owner
     pub(super) app: String,
-    /// Peer id of the node that gets the permit
+    /// Name or peer id of the node that gets the permit
     #[arg(long, value_name = "PEER")]
     pub(super) node: String,
     /// Role of that node; connect is for the clients of a private service
@@ -201,7 +201,7 @@ pub(super) struct PermitArgs {
 pub(super) struct RevokeArgs {
     /// Application, as name or name.owner
     pub(super) app: String,
-    /// Peer id of the node that loses its permits; may be repeated
+    /// Name or peer id of the node that loses its permits; may be repeated
     #[arg(long, value_name = "PEER", required = true)]
     pub(super) node: Vec<String>,
     /// Key file of the owner

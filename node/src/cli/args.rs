@@ -73,6 +73,9 @@ pub(super) struct RunArgs {
 /// Options of `status`.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct StatusArgs {
+    /// Show the node's addresses, limits and traffic instead of the machines and what runs
+    #[arg(long)]
+    pub(super) all: bool,
     /// Exit with 5 unless the node is healthy
     #[arg(long)]
     pub(super) check: bool,

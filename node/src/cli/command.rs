@@ -8,16 +8,18 @@ use super::{
         CallArgs, ConfigArgs, DicastArgs, DrainArgs, EventsArgs, Global, IdArgs, NodeArgs,
         OverlaysArgs, RunArgs, StatusArgs,
     },
+    backup::{BackupArgs, RestoreArgs},
     bridge::BridgeArgs,
     components::ComponentArgs,
     create::CreateArgs,
+    expel::ExpelArgs,
     forward::ForwardArgs,
     gateway::GatewayArgs,
     help::COLUMNS_MAX,
     invite::{InviteArgs, JoinArgs},
     limit::LimitArgs,
     market::MarketArgs,
-    members::ExpelArgs,
+    members::MembersArgs,
     name::NameArgs,
     ping::PingArgs,
     prices::PricesArgs,
@@ -57,10 +59,16 @@ pub(super) enum Command {
     Join(JoinArgs),
     /// Print an invitation code for this node's network
     Invite(InviteArgs),
-    /// List the nodes that this node has admitted, and its open codes
-    Members,
+    /// List, rename or confirm the machines of a closed network
+    Members(MembersArgs),
     /// Remove nodes from a closed network
     Expel(ExpelArgs),
+    /// Take this node out of its network, and stop it
+    Leave,
+    /// Save the node's identity, keys, settings and state in one file
+    Backup(BackupArgs),
+    /// Bring a node back from a backup
+    Restore(RestoreArgs),
     /// Show node status
     Status(StatusArgs),
     /// Show or change resource limits

@@ -72,8 +72,8 @@ pub(super) struct DeployArgs {
     #[arg(long)]
     private: bool,
     /// Node that may hold a private service [default: the first willing ones]
-    #[arg(long, value_name = "PEER", value_parser = PeerName::from_input)]
-    host: Vec<PeerName>,
+    #[arg(long, value_name = "PEER")]
+    host: Vec<String>,
     /// Return to the previous content
     #[arg(long, conflicts_with_all = ["path", "spa", "env", "dotfiles"])]
     rollback: bool,
@@ -86,6 +86,8 @@ struct Deployment<'a> {
     owner: Owner,
     release: Release,
     before: EarlierState,
+    /// The nodes of `--host`.
+    hosts: Vec<PeerName>,
     /// Whether it makes the service private without `--host`. An update never adds a host unasked.
     picks_hosts: bool,
 }
@@ -98,6 +100,7 @@ pub(super) async fn deploy(
     let package = args.package()?;
     let client = connect(global).await?;
     require_feature(&client, CONTENT_FEATURE)?;
+    let hosts = super::identify::find_grantees(&client, &args.host).await?;
     let owner = match package {
         Some(_) => Owner::open(args.key.as_deref())?,
         None => Owner::load(&super::owner::key_or_default(args.key.as_deref())?)?,
@@ -129,6 +132,7 @@ pub(super) async fn deploy(
         owner,
         release,
         before,
+        hosts,
         picks_hosts: args.private && args.host.is_empty() && private.is_none(),
     };
     let Deployment { client, owner, .. } = &deployment;
@@ -268,7 +272,7 @@ impl Deployment<'_> {
             }
         }
 
-        let mut hosts: BTreeSet<_> = self.args.host.iter().map(|it| it.0).collect();
+        let mut hosts: BTreeSet<_> = self.hosts.iter().map(|host| host.0).collect();
         if hosts.is_empty() && content.copies > 0 {
             hosts.extend(content.hosts.iter().map(|it| it.node));
         }

@@ -66,8 +66,7 @@ struct NewGateway {
     dns: bool,
     /// The other gateways of the host. Each of them must name this node too
     #[arg(long, value_name = "PEER", num_args = 1.., value_delimiter = ',')]
-    #[arg(value_parser = PeerName::from_input)]
-    with: Vec<PeerName>,
+    with: Vec<String>,
     #[command(flatten)]
     acme: AcmeOptions,
     #[command(flatten)]
@@ -86,8 +85,12 @@ pub(super) async fn gateway(
         let (key, value) = match command {
             GatewayCommand::Add(new) => {
                 deadline += CERTIFICATE_WAIT;
+                let peers = super::identify::find_grantees(&client, &new.with).await?;
                 let app = new.access.enter(&client, &new.app).await?;
-                ("gateway.add", entry(&app, new).map_err(Failure::usage)?)
+                (
+                    "gateway.add",
+                    entry(&app, new, &peers).map_err(Failure::usage)?,
+                )
             }
             GatewayCommand::Remove { url } => ("gateway.remove", url.to_string()),
         };
@@ -191,7 +194,7 @@ fn delegation(new: &NewGateway, node: opus_core::NodeId, addresses: &[String]) -
 }
 
 /// The entry in the syntax of the setting. Errors: the options do not fit the URL.
-fn entry(app: &str, new: &NewGateway) -> Result<String, String> {
+fn entry(app: &str, new: &NewGateway, peers: &[PeerName]) -> Result<String, String> {
     let mut gate: Gate = format!("{app}={}", new.url).parse()?;
     // The node has another working directory.
     let absolute = |path: &PathBuf| {
@@ -199,7 +202,7 @@ fn entry(app: &str, new: &NewGateway) -> Result<String, String> {
         absolute.display().to_string()
     };
     let list = |values: &[String]| (!values.is_empty()).then(|| values.join(" "));
-    let peers: Vec<_> = new.with.iter().map(PeerName::to_string).collect();
+    let peers: Vec<_> = peers.iter().map(PeerName::to_string).collect();
     for (name, value) in [
         (
             "redirect-from",

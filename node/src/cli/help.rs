@@ -16,11 +16,15 @@ const GAP: &str = "  ";
 const GROUPS: &[Group] = &[
     Group {
         heading: "Start and stop a node",
-        commands: &["run", "create", "join", "service", "drain"],
+        commands: &["run", "create", "join", "service", "drain", "leave"],
     },
     Group {
         heading: "Manage members",
         commands: &["invite", "members", "expel"],
+    },
+    Group {
+        heading: "Keep a node safe",
+        commands: &["backup", "restore"],
     },
     Group {
         heading: "Share servers and host sites",

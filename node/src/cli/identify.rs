@@ -12,9 +12,10 @@ use opus_config::{
 };
 use opus_core::NodeId;
 use opus_ipc::{
-    client::Client,
-    message::{NodeConfig, NodePeers},
+    client::{CallError, Client},
+    message::{Code, NodeConfig, NodePeers, machines::MACHINES_FEATURE},
 };
+use opus_member::names::{self, ID_LETTERS, ID_LETTERS_MIN, ID_PREFIX, PeerChoice};
 use serde_json::json;
 
 use super::{
@@ -22,15 +23,11 @@ use super::{
     connect::{connect, is_for_next_start, names_node},
     executor::blocking,
     exit::{Exit, Failure},
-    output::{Output, warn},
+    output::{Output, note, warn},
     sources::load_config,
 };
 
-/// Shortest accepted start of a peer id. The first eight characters are the same for all nodes.
-const ID_LETTERS_MIN: usize = 12;
-
-/// Reads a whole peer id. Commands that grant a right need it, because any node can generate keys
-/// until its id matches a shortened one.
+/// Reads a whole peer id.
 pub(super) fn parse_node(text: &str) -> Result<NodeId, Failure> {
     let name = PeerName::from_input(text).map_err(|why| {
         Failure::usage(format!("{text:?} {why}")).help("opus-node status, at that node")
@@ -38,24 +35,86 @@ pub(super) fn parse_node(text: &str) -> Result<NodeId, Failure> {
     Ok(name.0)
 }
 
-/// Like [`parse_node`], but also accepts the start of an id, or its form in debug logs, if it
-/// matches exactly one of this node, its peers and `known`.
-async fn find_node(client: &Client, text: &str, known: &[NodeId]) -> Result<NodeId, Failure> {
+/// Like [`parse_node`], but also accepts a name or a shortened id that selects exactly one node.
+/// `grants`: the node gets a right, so an id needs all the letters that Opus prints.
+pub(super) async fn find_node(
+    client: &Client,
+    text: &str,
+    grants: bool,
+) -> Result<NodeId, Failure> {
     let whole = parse_node(text);
-    let short = text.trim_matches(|it: char| !it.is_ascii_alphanumeric());
-    if whole.is_ok() || short.len() < ID_LETTERS_MIN {
+    if whole.is_ok() {
         return whole;
     }
-    let mut nodes = with_peers(client, known).await?;
-    nodes.retain(|&it| PeerName(it).to_string().starts_with(short) || it.short() == short);
-    nodes.sort_unstable();
-    nodes.dedup();
-    if nodes.len() > 1 {
-        let ids: Vec<_> = nodes.iter().map(|&it| PeerName(it).to_string()).collect();
-        let message = format!("{short} is ambiguous; use one of {}", ids.join(", "));
-        return Err(Failure::usage(message));
+    if !client.has_feature(MACHINES_FEATURE) {
+        return find_at_released_node(client, text, grants)
+            .await?
+            .map_or(whole, Ok);
     }
-    nodes.pop().map_or(whole, Ok)
+
+    let node = match client.find_node(text, grants).await {
+        Ok(peer) => parse_node(&peer)?,
+        Err(CallError::Fault(fault))
+            if fault.code == Code::NotFound && text.contains(ID_PREFIX) =>
+        {
+            return whole;
+        }
+        Err(CallError::Fault(fault)) if matches!(fault.code, Code::NotFound | Code::BadRequest) => {
+            let mut failure = Failure::from(CallError::Fault(fault));
+            failure.exit = Exit::Usage;
+            return Err(failure);
+        }
+        Err(error) => return Err(error.into()),
+    };
+    if grants {
+        // Any node can generate keys until its id matches a shortened one.
+        note(&format!("{text} is {}", PeerName(node)));
+    }
+    Ok(node)
+}
+
+/// [`find_node`] for each of `texts`, which get a right.
+pub(super) async fn find_grantees(
+    client: &Client,
+    texts: &[String],
+) -> Result<Vec<PeerName>, Failure> {
+    let mut nodes = Vec::new();
+    for text in texts {
+        nodes.push(PeerName(find_node(client, text, true).await?));
+    }
+    Ok(nodes)
+}
+
+/// A node that has not been restarted since an upgrade cannot search, but lists its peers.
+async fn find_at_released_node(
+    client: &Client,
+    text: &str,
+    grants: bool,
+) -> Result<Option<NodeId>, Failure> {
+    let guests = client
+        .network()
+        .await
+        .map(|view| view.members)
+        .unwrap_or_default();
+    let guests: Vec<_> = guests
+        .iter()
+        .flat_map(|guest| parse_node(&guest.peer))
+        .collect();
+    let choices: Vec<_> = with_peers(client, &guests)
+        .await?
+        .into_iter()
+        .map(PeerChoice::unnamed)
+        .collect();
+
+    let mut found = names::select(
+        text,
+        &choices,
+        if grants { ID_LETTERS } else { ID_LETTERS_MIN },
+    );
+    if found.len() > 1 {
+        return Err(Failure::usage(format!("{text} is ambiguous")).help("pass a whole peer id"));
+    }
+    Ok(found.pop_first())
 }
 
 /// Reads the nodes that lose a right. Peer ids have no checksum, and a mistyped one would leave the
@@ -68,8 +127,8 @@ pub(super) async fn find_targets(
     let familiar = with_peers(client, known).await?;
     let mut nodes = Vec::new();
     for text in texts {
-        let node = find_node(client, text, known).await?;
-        if !familiar.contains(&node) {
+        let node = find_node(client, text, false).await?;
+        if !familiar.contains(&node) && parse_node(text).is_ok() {
             let id = PeerName(node).to_string();
             let mut others = familiar.iter().map(|&it| PeerName(it).to_string());
             if let Some(meant) = others.find(|it| is_mistyped(&id, it)) {
@@ -103,9 +162,9 @@ async fn with_peers(client: &Client, known: &[NodeId]) -> Result<Vec<NodeId>, Fa
 
 /// Like [`find_node`], for a parameter of a call. The node rejects text that resembles no peer id.
 pub(super) async fn complete_peer(client: &Client, text: &str) -> Result<String, Failure> {
-    match find_node(client, text, &[]).await {
+    match find_node(client, text, false).await {
         Ok(node) => Ok(PeerName(node).to_string()),
-        Err(failure) if text.contains("12D3KooW") => {
+        Err(failure) if text.contains(ID_PREFIX) || failure.message.contains("ambiguous") => {
             Err(Failure::failed(failure.message).help("opus-node peers"))
         }
         Err(_) => Ok(text.to_owned()),

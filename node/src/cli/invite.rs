@@ -27,6 +27,7 @@ use super::{
     network_key::require_closed,
     output::{Output, note, warn},
     run,
+    service::ServiceChoice,
     ticket::{self, TicketArgs},
 };
 use crate::{
@@ -66,6 +67,8 @@ pub(super) struct JoinArgs {
     /// Accept all proposals without asking
     #[arg(short, long)]
     yes: bool,
+    #[command(flatten)]
+    service: ServiceChoice,
     #[command(flatten)]
     run: RunArgs,
 }
@@ -132,6 +135,11 @@ pub(super) async fn invite(
 
 /// Stores the settings of a code next to the user's configuration, and runs the node.
 pub(super) fn join(global: &Global, args: &JoinArgs) -> Result<Exit, Failure> {
+    args.service.refuse_settings(&args.run)?;
+    if let Some(installer) = args.service.installer(global, "join CODE")? {
+        return installer.join(&accept(&args.code.join(" "), args.yes)?);
+    }
+
     let sources = run::prepare(global, &args.run)?;
     let mut invite = parse(&args.code.join(" "))?;
     let dir = join::config_dir(&sources)?;
@@ -198,6 +206,13 @@ async fn choose_addresses(
     let bootstrap: Vec<Multiaddr> = bootstrap
         .filter_map(|it| it.as_str()?.parse().ok())
         .collect();
+    let public = config
+        .text(keys::ADDRESS.name)
+        .map(str::parse::<addresses::PublicAddress>);
+    let public = public
+        .transpose()
+        .map_err(|why| Failure::failed(format!("the setting `address` {why}")))?;
+
     for _ in 0..LISTEN_ATTEMPTS {
         let status = client.call(&NodeStatus {}).await?;
         let own: Vec<Multiaddr> = status
@@ -205,7 +220,10 @@ async fn choose_addresses(
             .iter()
             .filter_map(|it| it.parse().ok())
             .collect();
-        let chosen = addresses::choose(&own, &bootstrap, &status.reach);
+        let chosen = match &public {
+            Some(public) => public.instead_of(&own),
+            None => addresses::choose(&own, &bootstrap, &status.reach),
+        };
         if !own.is_empty() && !chosen.is_empty() {
             return Ok(chosen);
         }
@@ -331,7 +349,7 @@ fn confirm(invite: &mut Invite, yes: bool, sources: Sources) {
 }
 
 /// Asks for confirmation. The default is no.
-fn ask(question: &str) -> bool {
+pub(super) fn ask(question: &str) -> bool {
     let mut answer = String::new();
     write!(io::stderr(), "{question} [y/N] ").is_ok()
         && io::stdin().read_line(&mut answer).is_ok()

@@ -1,14 +1,27 @@
 //! The local effects of `join`: it stores the invitation, and carries over the owner's limits.
 
 use std::{
-    fs::File,
+    fs::{File, TryLockError},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use opus_config::{Sources, keys, owner, state::StateDir};
+use opus_ipc::message::NodeDrain;
+use tokio::time::{sleep, timeout};
 
-use super::{exit::Failure, output::note};
+use super::{
+    args::Global,
+    connect::connect,
+    executor::blocking,
+    exit::{Exit, Failure},
+    output::note,
+};
 use crate::invite::{Invite, InviteLock, JOINED_FILE};
+
+/// The default limit of a drain, and time for the exit.
+const STOP_TIMEOUT: Duration = Duration::from_secs(40);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The data directory and the socket of a node.
 struct NodePaths {
@@ -117,14 +130,42 @@ impl NodePaths {
         let mut socket_lock = self.socket.clone().into_os_string();
         socket_lock.push(".lock");
         let locks = [self.data_dir.join("lock"), socket_lock.into()];
-        let mut files = locks.iter().filter_map(|path| File::open(path).ok());
-        files.any(|file| {
-            matches!(
-                file.try_lock_shared(),
-                Err(std::fs::TryLockError::WouldBlock)
-            )
-        })
+        locks.iter().any(|path| is_locked(path))
     }
+}
+
+/// Drains the node that runs in `data_dir`, if one does, and waits for its end.
+pub(super) fn stop_node(data_dir: &Path) -> Result<(), Failure> {
+    let lock = data_dir.join("lock");
+    if !is_locked(&lock) {
+        return Ok(());
+    }
+
+    let global = Global {
+        data_dir: Some(data_dir.to_owned()),
+        ..Global::default()
+    };
+    blocking(async {
+        // A node that is stopping by itself takes no more calls.
+        if let Ok(client) = connect(&global).await {
+            drop(client.call(&NodeDrain { ms: None }).await);
+        }
+
+        let ended = async {
+            while is_locked(&lock) {
+                sleep(STOP_POLL_INTERVAL).await;
+            }
+        };
+        timeout(STOP_TIMEOUT, ended).await.map_err(|_| {
+            let message = format!("the node in {} does not stop", data_dir.display());
+            Failure::new(Exit::TimedOut, message).help("stop it, then repeat this command")
+        })
+    })
+}
+
+fn is_locked(path: &Path) -> bool {
+    File::open(path)
+        .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
 /// The sources without any stored invitation, and without a pipe.

@@ -7,7 +7,12 @@ use opus_ipc::{client::Client, message::NodeConfig};
 use opus_keys::Key;
 use opus_member::NetworkKey;
 
-use super::exit::{Exit, Failure};
+use super::{
+    exit::{Exit, Failure},
+    service::sudo_user_directories,
+};
+
+const KEY_FILE: &str = "network.key";
 
 /// The option `--key`.
 #[derive(Clone, Debug, clap::Args)]
@@ -19,8 +24,8 @@ pub(super) struct NetworkKeyArg {
 
 impl NetworkKeyArg {
     pub(super) fn path(&self) -> Result<PathBuf, Failure> {
-        let dir = BaseDirectories::of_process().config_dir();
-        let path = self.key.clone().or(dir.map(|dir| dir.join("network.key")));
+        let dir = key_dir(&BaseDirectories::of_process());
+        let path = self.key.clone().or(dir.map(|dir| dir.join(KEY_FILE)));
         path.ok_or_else(|| Failure::usage("there is no home directory; name the key with --key"))
     }
 
@@ -41,6 +46,18 @@ impl NetworkKeyArg {
         );
         Err(failure.help("run it where the network was created, or add --key FILE"))
     }
+}
+
+/// The directory of the user's keys. Under `sudo`, it is the caller's if only that has the key.
+pub(super) fn key_dir(directories: &BaseDirectories) -> Option<PathBuf> {
+    let has_key = |dir: &PathBuf| dir.join(KEY_FILE).exists();
+    let own = directories.config_dir();
+    if own.as_ref().is_some_and(has_key) {
+        return own;
+    }
+
+    let callers = sudo_user_directories().and_then(|caller| caller.config_dir());
+    callers.filter(has_key).or(own)
 }
 
 /// Returns the public key of the node's network. Errors: the network is open.

@@ -14,7 +14,7 @@ use super::{
     connect::{connect, network},
     executor::blocking,
     exit::{Exit, Failure},
-    identify::{find_targets, parse_node},
+    identify::{find_node, find_targets, parse_node},
     output::{Output, warn},
     owner::{OwnedApp, Owner},
     show::revoked_names,
@@ -32,7 +32,16 @@ pub(super) fn permit(
     args: &PermitArgs,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
-    let node = parse_node(&args.node)?;
+    let node = parse_node(&args.node).or_else(|not_whole| {
+        blocking(async {
+            find_node(
+                &connect(global).await.map_err(|_| not_whole)?,
+                &args.node,
+                true,
+            )
+            .await
+        })
+    })?;
     let role = args.role.to_ascii_lowercase();
     let until_s = args.until.as_deref().map(parse_until).transpose()?;
     let owner = Owner::load(&args.key)?;

@@ -13,7 +13,7 @@ use super::{
 /// Options of `ping`.
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct PingArgs {
-    /// A peer id, its start with or without `12D3KooW`, or a label from `members`
+    /// A name from `members`, a peer id, or its start with or without `12D3KooW`
     peer: String,
     /// Give up after this time, with exit code 6
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
@@ -34,7 +34,7 @@ pub(super) async fn ping(
     output.done(&reply, |to| {
         writeln!(to, "peer   {}", reply.peer)?;
         if let Some(label) = &reply.label {
-            writeln!(to, "label  {label}")?;
+            writeln!(to, "name   {label}")?;
         }
         match (reply.via, &reply.relay) {
             (Via::Direct, _) => writeln!(to, "path   direct, over {}", reply.transport)?,

@@ -3,39 +3,44 @@
 //! Standard output carries only the unit, so that it can be piped to a file. Everything is
 //! validated before the first change, and a repeated installation updates the service.
 
+mod hand_over;
+mod installer;
 mod manager;
 
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use opus_config::{BaseDirectories, Config, JOINED_FILE, SYSTEM_CONFIG_DIR, Sources};
-use opus_ipc::{
-    client::Client,
-    endpoint::SYSTEM_DIR,
-    message::{NodeStatus, Status, Verdict},
-};
+use opus_ipc::endpoint::SYSTEM_DIR;
 use serde_json::json;
 
 use self::manager::Manager;
+pub(super) use self::{hand_over::sudo_user_directories, installer::Installer};
 use super::{
-    args::Global,
-    executor::blocking,
+    args::{Global, RunArgs},
     exit::{Exit, Failure},
-    output::{Output, print_error},
+    output::{Output, note, print_error},
+    sources::run_flags,
 };
 use crate::{
-    invite::{Access, Invite, InviteLock},
+    invite::{Access, Invite},
+    sys::service::is_booted,
     systemd::{self, Scope, Unit, UnitError},
 };
 
 /// The system service's data directory, `StateDirectory` in its unit.
 const STATE_DIR: &str = "/var/lib/opus";
 
-/// Checks of the new node, half a second apart, until it has a peer.
-const STATUS_CHECKS: u32 = 30;
+/// The options of commands that can install the service instead of running a node.
+#[derive(Args, Clone, Copy, Debug)]
+pub(super) struct ServiceChoice {
+    /// Run the node as a system service, and return once it runs; needs root
+    #[arg(long)]
+    service: bool,
+    /// With --service: a service of your own user; needs no root
+    #[arg(long, requires = "service")]
+    user: bool,
+}
 
 /// Options of `service`.
 #[derive(Debug, Args)]
@@ -77,89 +82,139 @@ pub(super) fn service(
     args: &ServiceArgs,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
-    let given = [
-        ("--network", global.network.is_some()),
-        ("--socket", global.socket.is_some()),
-        ("--data-dir", global.data_dir.is_some()),
-        ("--config", global.config.is_some()),
-    ];
-    if let Some((flag, _)) = given.iter().find(|(_, is_given)| *is_given) {
-        return Err(Failure::usage(format!(
-            "{flag} does not apply to the service, which takes its settings from a code and from \
-             {SYSTEM_CONFIG_DIR}/opus.toml (with --user also ~/.config/opus/opus.toml)"
-        )));
-    }
+    refuse_selectors(global)?;
     match &args.action {
         Action::Install(args) => install(args, output),
         Action::Uninstall { user } => uninstall(scope(*user), output),
     }
 }
 
+impl ServiceChoice {
+    /// `None` without `--service`. `foreground`: the command for a system without systemd.
+    pub(super) fn installer(
+        self,
+        global: &Global,
+        foreground: &str,
+    ) -> Result<Option<Installer>, Failure> {
+        if !self.service {
+            return Ok(None);
+        }
+        refuse_selectors(global)?;
+        Installer::new(scope(self.user), foreground).map(Some)
+    }
+
+    /// Errors: with `--service`, `run` has a setting, which the service would not get.
+    pub(super) fn refuse_settings(self, run: &RunArgs) -> Result<(), Failure> {
+        if self.service && !(run_flags(run).is_empty() && run.node.set.is_empty()) {
+            return Err(not_for_service("a setting on the command line"));
+        }
+        Ok(())
+    }
+}
+
+/// Whether the node in `data_dir` is that of the system service.
+pub(super) fn is_system_node(data_dir: &Path) -> bool {
+    data_dir == Path::new(STATE_DIR)
+}
+
+/// The sources of the system service's settings.
+pub(super) fn system_sources() -> Sources {
+    sources_of(directories(Scope::System))
+}
+
+/// Removes the service of a node that leaves its network, and would otherwise start an open one.
+pub(super) fn uninstall_if_node(is_system: bool, pid: Option<u32>) -> Result<(), Failure> {
+    if !is_booted() {
+        return Ok(());
+    }
+
+    let manager = Manager::find(scope(!is_system))?;
+    if is_system || pid.is_some_and(|pid| manager.runs(pid)) {
+        manager.require_rights()?;
+        manager.require_own_unit()?;
+        if manager.remove()? {
+            note(&format!("{} is stopped and uninstalled", systemd::UNIT));
+        }
+    }
+    Ok(())
+}
+
+fn refuse_selectors(global: &Global) -> Result<(), Failure> {
+    let given = [
+        ("--network", global.network.is_some()),
+        ("--socket", global.socket.is_some()),
+        ("--data-dir", global.data_dir.is_some()),
+        ("--config", global.config.is_some()),
+    ];
+    let flag = given.iter().find(|(_, is_given)| *is_given);
+    flag.map_or(Ok(()), |(flag, _)| Err(not_for_service(flag)))
+}
+
+fn not_for_service(what: &str) -> Failure {
+    Failure::usage(format!(
+        "{what} does not apply to the service, which takes its settings from a code and from \
+         {SYSTEM_CONFIG_DIR}/opus.toml (with --user also ~/.config/opus/opus.toml)"
+    ))
+}
+
 fn install(args: &InstallArgs, output: &mut Output) -> Result<Exit, Failure> {
     let scope = scope(args.user);
-    let directories = directories(scope);
-    let config_dir = match scope {
-        Scope::System => PathBuf::from(SYSTEM_CONFIG_DIR),
-        Scope::User => directories.config_dir().ok_or_else(manager::no_home)?,
-    };
     let accept = |code| super::invite::accept(code, args.yes);
     let invite = args.code.as_deref().map(accept).transpose()?;
-    let config = config(directories, invite.as_ref(), &config_dir)?;
-    let needs_key = invite
-        .as_ref()
-        .is_some_and(|it| it.access == Access::Private);
-    if needs_key && config.net.psk_file.is_none() {
+    let config = checked_config(scope, invite.as_ref())?;
+
+    let print = |output: &mut Output, text: &str, file: Option<&Path>| {
+        let document = json!({"name": systemd::UNIT, "unit": text, "file": file});
+        output.result(&document, |to| to.write_all(text.as_bytes()))?;
+        output.flush()
+    };
+    let text = unit(scope, &config)?.text();
+    if args.dry_run {
+        print(output, &text, None)?;
+        return Ok(Exit::Done);
+    }
+
+    let installer = Installer::new(scope, if invite.is_some() { "join CODE" } else { "run" })?;
+    installer.adopt_node()?;
+    let written = installer.write(invite.as_ref())?;
+    print(output, &written.unit, Some(&written.file))?;
+    print_error(&format!("the unit is {}", written.file.display()));
+
+    installer.restart()?;
+    installer.report(&written.config)?;
+    Ok(Exit::Done)
+}
+
+/// The configuration that the service will have. Warns if it cannot connect with it.
+fn checked_config(scope: Scope, invite: Option<&Invite>) -> Result<Config, Failure> {
+    let config = config(directories(scope), invite, &config_dir(scope)?)?;
+    let needs_key = invite.is_some_and(|invite| invite.access == Access::Private);
+    if needs_key
+        && config.net.psk_file.is_none()
+        && invite.is_some_and(|invite| !invite.addresses.is_empty())
+    {
         super::output::warn(
             "the network is private, and the code has no key, so the node cannot connect; set \
              psk_file, or ask for a code from `opus-node invite --with-key`",
         );
     }
-    let unit = unit(scope, &config)?;
-    let text = unit.text();
-    let print = |output: &mut Output, file: Option<&Path>| {
-        let document = json!({"name": systemd::UNIT, "unit": text, "file": file});
-        output.result(&document, |to| to.write_all(text.as_bytes()))?;
-        output.flush()
-    };
-    if args.dry_run {
-        print(output, None)?;
-        return Ok(Exit::Done);
+    Ok(config)
+}
+
+fn config_dir(scope: Scope) -> Result<PathBuf, Failure> {
+    match scope {
+        Scope::System => Ok(SYSTEM_CONFIG_DIR.into()),
+        Scope::User => directories(scope).config_dir().ok_or_else(manager::no_home),
     }
-    let manager = Manager::find(scope)?;
-    manager.require_running(args.code.is_some())?;
-    manager.require_rights()?;
-    manager.require_own_unit()?;
-    if scope == Scope::System {
-        // The service and all clients read the new directories, whatever root's umask.
-        crate::sys::let_all_read_new_files();
+}
+
+/// The files in `directories`, without the variables of this process.
+fn sources_of(directories: BaseDirectories) -> Sources {
+    Sources {
+        files: directories.config_files(),
+        directories,
+        ..Sources::default()
     }
-    manager.create_accounts()?;
-    if let Some(invite) = &invite {
-        let _lock =
-            InviteLock::acquire(&config_dir).map_err(Failure::cannot("lock", &config_dir))?;
-        // A user's data directory depends on the network.
-        if let Ok(old) = self::config(self::directories(scope), None, &config_dir) {
-            super::join::keep_limits(&old.data_dir, &config.data_dir)?;
-        }
-        let stored = invite.store(&config_dir)?;
-        for secret in stored.key.iter().chain(&stored.ticket) {
-            manager.give_to_service(secret)?;
-        }
-        if let Some(key) = stored.removed_key {
-            let key = key.display();
-            print_error(&format!("removed {key}, the key of the previous network"));
-        }
-    }
-    let file = manager.write_unit(&unit)?;
-    print(output, Some(&file))?;
-    print_error(&format!("the unit is {}", file.display()));
-    manager.start()?;
-    blocking(async {
-        report(&config).await;
-        Ok(Exit::Done)
-    })?;
-    manager.advice().iter().for_each(|line| print_error(line));
-    Ok(Exit::Done)
 }
 
 fn uninstall(scope: Scope, output: &mut Output) -> Result<Exit, Failure> {
@@ -241,40 +296,4 @@ fn config(
         ..Sources::default()
     };
     Ok(Config::load(&sources)?.0)
-}
-
-/// Reports the verdict of the new node. Waits for its first peer, if it has nodes to dial.
-async fn report(config: &Config) {
-    let mut checks = tokio::time::interval(Duration::from_millis(500));
-    let mut last: Option<Status> = None;
-    for _ in 0..STATUS_CHECKS {
-        checks.tick().await;
-        let ask = async {
-            let client = Client::connect(std::slice::from_ref(&config.socket), "opus-node");
-            client.await.ok()?.call(&NodeStatus {}).await.ok()
-        };
-        let answer = tokio::time::timeout(Duration::from_secs(5), ask).await;
-        last = answer.ok().flatten();
-        let is_settled = |status: &Status| {
-            config.net.bootstrap.is_empty() || (status.peers > 0 && status.verdict == Verdict::Ok)
-        };
-        if last.as_ref().is_none_or(is_settled) {
-            break;
-        }
-    }
-    let Some(status) = last else {
-        let socket = config.socket.display();
-        return print_error(&format!(
-            "the service runs, but does not answer at {socket}"
-        ));
-    };
-    let (network, peers) = (&status.network, status.peers);
-    let page = status.page.map(|url| format!("; its page is {url}"));
-    print_error(&match status.cause {
-        Some(cause) => format!("the service runs, but: {cause}\n  try: opus-node doctor"),
-        None => format!(
-            "the service is ok: network {network}, connected peers: {peers}{}",
-            page.unwrap_or_default()
-        ),
-    });
 }

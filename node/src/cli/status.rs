@@ -22,6 +22,7 @@ use super::{
 };
 
 mod activity;
+mod brief;
 
 /// Refresh interval of `status --watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -49,7 +50,19 @@ pub(super) async fn status(
             output.item(&status, |to| writeln!(to, "{}", watched(&status)))?;
             continue;
         }
+        let healthy = status.verdict == Verdict::Ok || !args.check;
+        let exit = if healthy { Exit::Done } else { Exit::Unhealthy };
         let now_s = since_1970().as_secs();
+
+        // Programs poll the JSON, which therefore asks no other node.
+        if !args.all
+            && !output.is_json()
+            && let Some(brief) = brief::Brief::read(&client, &status).await
+        {
+            output.result(&status, |to| brief.show(to, &status, now_s))?;
+            return Ok(exit);
+        }
+
         // A released node lacks the method, and hosts nothing.
         let hosted = client.content(None).await.unwrap_or_default().lines;
         let relay = client
@@ -66,8 +79,7 @@ pub(super) async fn status(
             show_status(to, &status, relay, now_s)?;
             super::hosted::show_held(to, &hosted)
         })?;
-        let healthy = status.verdict == Verdict::Ok || !args.check;
-        return Ok(if healthy { Exit::Done } else { Exit::Unhealthy });
+        return Ok(exit);
     }
 }
 
@@ -142,13 +154,8 @@ fn watched(status: &Status) -> String {
     verdict(status) + &rates.unwrap_or_default()
 }
 
-/// `now_s`: the current time, seconds since 1970.
-fn show_status(
-    to: &mut dyn Write,
-    status: &Status,
-    relay: Option<RelayStatus>,
-    now_s: u64,
-) -> io::Result<()> {
+/// The verdict with its cause and fix, and the node's id.
+fn show_head(to: &mut dyn Write, status: &Status) -> io::Result<()> {
     writeln!(to, "{}", verdict(status))?;
     if let Some(cause) = &status.cause {
         writeln!(to, "  cause    {}", terminal::line(cause))?;
@@ -156,7 +163,30 @@ fn show_status(
     if let Some(fix) = &status.fix {
         writeln!(to, "  try      {}", terminal::line(fix))?;
     }
-    writeln!(to, "  peer id  {}", status.peer_id)?;
+    writeln!(to, "  peer id  {}", status.peer_id)
+}
+
+fn show_relay(to: &mut dyn Write, relay: Option<RelayStatus>) -> io::Result<()> {
+    let Some(relay) = relay else {
+        return Ok(());
+    };
+
+    let room = relay.members_max.saturating_sub(relay.members);
+    writeln!(
+        to,
+        "  relay    {} members, room for {room} more; {} of {} circuits",
+        relay.members, relay.circuits, relay.circuits_max
+    )
+}
+
+/// `now_s`: the current time, seconds since 1970.
+fn show_status(
+    to: &mut dyn Write,
+    status: &Status,
+    relay: Option<RelayStatus>,
+    now_s: u64,
+) -> io::Result<()> {
+    show_head(to, status)?;
     for address in &status.listen {
         writeln!(to, "  listen   {address}")?;
     }
@@ -167,21 +197,7 @@ fn show_status(
     if let Some(nodes) = &status.nodes {
         writeln!(to, "  nodes    {}", node_count(nodes))?;
     }
-    if let Some(RelayStatus {
-        members,
-        members_max,
-        circuits,
-        circuits_max,
-        ..
-    }) = relay
-    {
-        let room = members_max.saturating_sub(members);
-        writeln!(
-            to,
-            "  relay    {members} members, room for {room} more; {circuits} of {circuits_max} \
-             circuits"
-        )?;
-    }
+    show_relay(to, relay)?;
     writeln!(to, "  socket   {}", terminal::line(&status.socket))?;
     if let Some(page) = &status.page {
         writeln!(to, "  page     {page}")?;

@@ -6,14 +6,14 @@ use opus_ipc::{
     client::Client,
     message::network::{NetworkUpdate, NewInvitation},
 };
-use opus_member::{ADMITTED_MAX, Invitation, Ticket};
+use opus_member::{ADMITTED_MAX, Invitation, Ticket, names};
 use opus_runtime::page::words::{count, moment};
 use serde_json::{Value, json};
 
 use super::{
     exit::{Exit, Failure},
     network_key::NetworkKeyArg,
-    output::{Output, note},
+    output::{Output, note, warn},
 };
 
 const DAY_S: u64 = 86_400;
@@ -30,7 +30,7 @@ pub(super) struct TicketArgs {
     /// Its lifetime in s, m, h or d, up to 90d [default: 7d]
     #[arg(long, value_name = "TIME", value_parser = parse_lifetime)]
     expires: Option<u64>,
-    /// A note that `members` shows for its nodes
+    /// The name of the new machine. The machines of a code with several uses get numbers
     #[arg(long, value_name = "TEXT")]
     #[arg(value_parser = |it: &str| Invitation::check_label(it).map(|()| it.to_owned()))]
     label: Option<String>,
@@ -73,6 +73,9 @@ impl TicketArgs {
             moment(expires, now_s),
             ticket.id()
         ));
+        if let Some(label) = &self.label {
+            explain_name(client, label).await;
+        }
         document["id"] = ticket.id().into();
         document["uses"] = uses.into();
         document["expires"] = expires.into();
@@ -112,6 +115,20 @@ impl TicketArgs {
             update.permit = Some(key.permit(me).encode());
         }
         Ok(update)
+    }
+}
+
+/// Warns if the new machine will not have `label` as its name.
+async fn explain_name(client: &Client, label: &str) {
+    if let Err(error) = names::name_from(label) {
+        return warn(&format!("the machine gets no name: {error}"));
+    }
+
+    let machines = client.machines(false).await.unwrap_or_default().machines;
+    if super::members::bearer_of(label, &machines).is_some() {
+        note(
+            "a machine has this name already; unless it uses this code, the new one gets a number",
+        );
     }
 }
 

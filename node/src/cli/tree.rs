@@ -29,7 +29,7 @@ pub(super) fn draw(to: &mut dyn Write, tree: &OverlayTree, me: &str) -> io::Resu
             vec![
                 format!(
                     "{branch}{}{}",
-                    words::ID_PREFIX,
+                    opus_member::names::ID_PREFIX,
                     words::short_id(&member.peer)
                 ),
                 words::delay(member.rtt_ms),

@@ -2,8 +2,8 @@
 
 use std::{fs, io::ErrorKind, path::PathBuf};
 
-use opus_config::{Config, identity::Identity, state::StateDir, wall_clock::since_1970};
-use opus_member::{Admission, ClosedNetwork, Membership, NetworkKey, Refusal};
+use opus_config::{Config, state::StateDir, wall_clock::since_1970};
+use opus_member::{Admission, ClosedNetwork, Membership, NetworkKey, Refusal, SelfDescription};
 use opus_runtime::{
     Handle, Level,
     admission::{FILE_PREFIX, Gatekeeper},
@@ -12,9 +12,10 @@ use opus_runtime::{
 
 use super::{
     error::{RunError, system},
+    files::Files,
     networks::NetworkScope,
 };
-use crate::invite::read_ticket;
+use crate::{backup::RESTORED_FILE, invite::read_ticket};
 
 /// The command that starts the node.
 #[derive(Debug)]
@@ -22,8 +23,11 @@ pub(crate) enum StartedBy {
     Run,
     /// The node stops if it is not admitted.
     Join,
-    /// The node becomes an inviter.
-    Create(NetworkKey),
+    /// The node becomes an inviter. With an old key, it may replace the server of a network.
+    Create {
+        key: NetworkKey,
+        is_key_old: bool,
+    },
 }
 
 /// The way of this node into its network.
@@ -42,9 +46,11 @@ impl Entrance {
     pub(super) async fn open(
         dir: &StateDir,
         config: &Config,
-        identity: &Identity,
+        files: &Files,
         started_by: StartedBy,
     ) -> Result<Self, RunError> {
+        let identity = &files.identity;
+        let marker = dir.path().join(RESTORED_FILE);
         let mut entrance = Self {
             gatekeeper: None,
             scope: NetworkScope::of(dir, config),
@@ -53,6 +59,7 @@ impl Entrance {
             refusal: None,
         };
         let Some(key) = config.net.network_key else {
+            drop(fs::remove_file(marker));
             return Ok(entrance);
         };
         let ticket = match config.net.ticket_file.as_deref().map(read_ticket) {
@@ -65,15 +72,41 @@ impl Entrance {
         if let Some(warning) = warning {
             tracing::warn!("{warning}");
         }
-        if let StartedBy::Create(key) = started_by {
-            gatekeeper.change(|it| {
-                it.learn(&key.first_charter());
-                it.appoint(since_1970().as_secs(), key.permit(identity.node()))
+
+        let now_s = since_1970().as_secs();
+        let is_restored = files.is_copied || marker.exists();
+        gatekeeper.change(|admission| {
+            let is_new = admission.inviter().is_none();
+            let is_successor = is_new
+                && matches!(
+                    started_by,
+                    StartedBy::Create {
+                        is_key_old: true,
+                        ..
+                    }
+                );
+            if (is_restored && !is_new) || is_successor {
+                admission.doubt(now_s);
+            }
+            admission.describe(SelfDescription {
+                host: Some(crate::sys::host_name()),
+                version: env!("CARGO_PKG_VERSION").to_owned(),
+                has_left: false,
+            });
+        });
+        if let StartedBy::Create { key, .. } = &started_by {
+            gatekeeper.change(|admission| {
+                admission.learn(&key.first_charter());
+                admission.appoint(now_s, key.permit(identity.node()))
             })?;
+        }
+
+        if is_restored || matches!(started_by, StartedBy::Create { .. }) {
             gatekeeper
                 .flush()
                 .await
                 .map_err(system("store the membership"))?;
+            drop(fs::remove_file(marker));
         }
         entrance.gatekeeper = Some(gatekeeper);
         Ok(entrance)
@@ -85,12 +118,14 @@ impl Entrance {
             return std::future::pending().await;
         };
         loop {
-            let membership = gatekeeper.read().membership();
+            let stage = |admission: &Admission| (admission.membership(), admission.is_renewing());
+            let (membership, is_renewing) = stage(&gatekeeper.read());
             self.refusal = match membership {
                 _ if !self.is_asking => None,
                 Membership::Refused(refusal) => Some(refusal),
                 Membership::Expelled | Membership::InviterExpelled => Some(Refusal::Expelled),
-                Membership::Uninvited | Membership::Joining | Membership::Member => None,
+                Membership::Member => gatekeeper.read().refusal(),
+                Membership::Uninvited | Membership::Joining => None,
             };
             if self.refusal.is_some() {
                 return;
@@ -100,6 +135,10 @@ impl Entrance {
                 _ if membership == Membership::Joining => {
                     (Level::Info, "waiting for the inviter".to_owned())
                 }
+                _ if is_renewing => (
+                    Level::Info,
+                    "waiting for the inviter to renew the certificate".to_owned(),
+                ),
                 Some((cause, fix)) => (Level::Warn, format!("{cause}; {fix}")),
                 None => (
                     Level::Info,
@@ -107,7 +146,7 @@ impl Entrance {
                 ),
             };
             handle.event_log().record(level, "life", msg);
-            if membership == Membership::Member {
+            if membership == Membership::Member && !is_renewing {
                 self.is_asking = false;
                 if let Some(Err(error)) = self.scope.as_ref().map(NetworkScope::record) {
                     tracing::warn!(%error, "failed to record the network");
@@ -119,7 +158,18 @@ impl Entrance {
                     drop(fs::remove_file(file));
                 }
             }
-            gatekeeper.until(|it| it.membership() != membership).await;
+            gatekeeper
+                .until(|admission| stage(admission) != (membership, is_renewing))
+                .await;
+        }
+    }
+
+    /// Stores the statements that have arrived since the last write.
+    pub(super) async fn close(&self) {
+        if let Some(gatekeeper) = &self.gatekeeper
+            && let Err(error) = gatekeeper.flush().await
+        {
+            tracing::warn!(%error, "failed to store the membership");
         }
     }
 
@@ -127,6 +177,17 @@ impl Entrance {
     pub(super) fn result(&self) -> Result<(), RunError> {
         self.refusal.map_or(Ok(()), |it| Err(it.into()))
     }
+}
+
+/// Sets the membership and the state of a stopped node aside. `config` lacks its invitation.
+pub(crate) fn leave_network(dir: &StateDir, config: &Config) -> Result<(), RunError> {
+    enter_network(dir, config, &StartedBy::Join)?;
+
+    // The peers of an open network would bring the node back.
+    for name in ["anchors", "anchors.previous"] {
+        drop(fs::remove_file(dir.path().join(name)));
+    }
+    Ok(())
 }
 
 /// Puts the state of the configured network in place, before any of it is read.

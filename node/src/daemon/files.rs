@@ -31,6 +31,8 @@ pub(super) struct Files {
     pub(super) identity: Identity,
     /// Whether this start created the identity.
     pub(super) is_fresh: bool,
+    /// Whether the directory is a copy, which may be outdated.
+    pub(super) is_copied: bool,
     pub(super) boots: u32,
     pub(super) anchors: Anchors,
     pub(super) proven: PublicAddresses,
@@ -55,7 +57,7 @@ impl Files {
         }
         if boots.is_copied {
             let msg = "the data directory was copied or restored; if it is older than the last \
-                       run, check `members`, `shares`, `gateway`, `name` and `limit`";
+                       run, check `shares`, `gateway`, `name` and `limit`";
             events.push((Level::Warn, msg.to_owned()));
         }
         let (anchors, defect) = Anchors::load(dir.clone());
@@ -80,6 +82,7 @@ impl Files {
         Ok(Self {
             identity,
             is_fresh,
+            is_copied: boots.is_copied,
             boots: boots.count,
             anchors,
             proven: PublicAddresses::load(dir.clone()),

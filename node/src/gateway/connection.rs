@@ -1,4 +1,4 @@
-//! One connection at a shared port: HTTP, HTTPS, or TLS that passes through.
+//! One connection at a shared port: HTTP, HTTPS, TLS that passes through, or another node.
 
 use std::{
     io,
@@ -12,6 +12,7 @@ use hyper_util::rt::TokioIo;
 use opus_http::{Dialect, Terms};
 use opus_runtime::tunnel::{EndStream, Target, Tunnels};
 use opus_transport::{
+    net::shared_port,
     task::lock,
     traffic::{Counted, metered_socket},
 };
@@ -57,6 +58,14 @@ pub(super) async fn serve(
     timeout(HANDSHAKE_TIMEOUT, socket.peek(&mut first)).await??;
 
     let port = socket.local_addr()?.port();
+    if port == shared_port::PORT && first != [opus_tls::HANDSHAKE] {
+        let node = tunnels.handle().ask(|core| core.shared_port()).await;
+        if let Some(node) = node.ok().filter(|node| node.accepts(first[0])) {
+            node.hand_over(socket);
+            return Ok(());
+        }
+    }
+
     let traffic = tunnels.handle().traffic();
     let (socket, is_remote) = metered_socket(socket, traffic)?;
     let visitor = Arc::new(Visitor {

@@ -22,6 +22,7 @@ pub mod quic;
 pub mod record;
 pub mod repoll;
 mod security;
+pub mod shared_port;
 mod tls;
 pub mod transport;
 pub mod twins;

@@ -17,15 +17,15 @@ pub(crate) struct Args {
     /// The event
     #[arg(value_parser = parse_name)]
     name: AppRef,
-    /// Peer id of the volunteer's node, as `opus-node status` shows it there
-    #[arg(value_parser = parse_peer)]
-    peer: NodeId,
+    /// Name of the volunteer's machine, or its peer id as `opus-node status` shows it there
+    peer: String,
     #[command(flatten)]
     key: KeyArgs,
 }
 
 /// Errors: the key is unreadable, or has started no event of this name.
 pub(crate) async fn run(args: Args, client: Client) -> Result<(), Failure> {
+    let peer = find_peer(&client, &args.peer).await?;
     let owner = args.key.load(&args.name)?;
     let spec = specs::fetch(&client, &owner.event.web(), SPEC_TIMEOUT).await?;
     let spec = spec.filter(|spec| !spec.retired).ok_or_else(|| {
@@ -37,14 +37,22 @@ pub(crate) async fn run(args: Args, client: Client) -> Result<(), Failure> {
     if !spec.requires(PermitRole::Serve) {
         tracing::warn!("the event was started without --closed, so relays need no permit");
     }
-    let permit = owner.permit(
-        &spec,
-        &client.welcome().network,
-        args.peer,
-        PermitRole::Serve,
-    );
+    let permit = owner.permit(&spec, &client.welcome().network, peer, PermitRole::Serve);
     output::line(&permit.to_string());
     Ok(())
+}
+
+/// Asks the node for a name or a shortened id.
+async fn find_peer(client: &Client, text: &str) -> Result<NodeId, Failure> {
+    let why = match parse_peer(text) {
+        Ok(node) => return Ok(node),
+        Err(why) => format!("{text:?} {why}"),
+    };
+
+    match client.find_node(text, true).await {
+        Ok(found) => parse_peer(&found).map_err(Failure::usage),
+        Err(error) => Err(Failure::usage(format!("{why}; {error}"))),
+    }
 }
 
 /// Reads a peer id, or an address that ends in one.

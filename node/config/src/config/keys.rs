@@ -97,6 +97,8 @@ keys! {
         "public key of a closed network; `create` and `join` set it";
     TICKET_FILE: PathBuf = plain("ticket_file", Path),
         "secret of the code with which this node joins a closed network; `join` sets it";
+    ADDRESS: String = plain("address", Text),
+        "DNS name or IP address of this node in its codes, with an optional port";
     DRAIN_MS: u64 = plain("drain_ms", Count(0, 3_600_000)).or("30000"),
         "longest time for a drain, milliseconds";
     CARRY: Carry = custom("carry", Choice(&Carry::NAMES), |it| Carry::parse(it.as_str()?))

@@ -13,6 +13,7 @@ use crate::{
         Shares, TunnelOpen, TunnelOpened, TunnelPermit,
         crowd::{BeginFile, CROWD_FEATURE, CrowdView},
         frame::Named,
+        machines::{FoundNode, MachineList, MachinesQuery, NetworkAmend, NodeFind, RunningApps},
         network::{NetworkUpdate, NetworkView},
         refresh::{AppRefresh, REFRESH_FEATURE, Refreshed},
         relay::RelayStatus,
@@ -76,6 +77,48 @@ impl Client {
     pub async fn update_network(&self, params: &NetworkUpdate) -> Result<(), CallError> {
         let Empty {} = self.call_added(AddedMethod::NetworkUpdate, params).await?;
         Ok(())
+    }
+
+    /// Returns all machines of a closed network. With `call`, it first finds those that are online.
+    pub async fn machines(&self, call: bool) -> Result<MachineList, CallError> {
+        let mut query = MachinesQuery { call, after: None };
+        let mut all = MachineList::default();
+        loop {
+            let page: MachineList = self
+                .call_added(AddedMethod::NetworkMachines, &query)
+                .await?;
+            all.machines.extend(page.machines);
+            all.in_doubt = page.in_doubt;
+
+            if page.next.is_none() {
+                return Ok(all);
+            }
+            query = MachinesQuery {
+                call: false,
+                after: page.next,
+            };
+        }
+    }
+
+    /// Changes the list of machines of a closed network. For admins.
+    pub async fn amend_network(&self, params: &NetworkAmend) -> Result<(), CallError> {
+        let Empty {} = self.call_added(AddedMethod::NetworkAmend, params).await?;
+        Ok(())
+    }
+
+    /// Returns the peer id that a name or a shortened id selects. See [`NodeFind`].
+    pub async fn find_node(&self, peer: &str, grants: bool) -> Result<String, CallError> {
+        let params = NodeFind {
+            peer: peer.to_owned(),
+            grants,
+        };
+        let found: FoundNode = self.call_added(AddedMethod::NodeFind, &params).await?;
+        Ok(found.peer)
+    }
+
+    /// Returns the sites, services and streams that run, with their URLs.
+    pub async fn running(&self) -> Result<RunningApps, CallError> {
+        self.call_added(AddedMethod::NodeRunning, &Empty {}).await
     }
 
     /// Returns the whole tree of an overlay of which the node is a member.

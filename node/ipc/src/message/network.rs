@@ -46,7 +46,7 @@ pub struct NetworkView {
     pub members: Vec<NetworkMember>,
     /// This node's open codes.
     pub invitations: Vec<InvitationLine>,
-    /// All expelled nodes of the network.
+    /// The expelled nodes of the network, up to 1,000.
     pub expelled: Vec<String>,
     /// The signer of this node's certificate. An inviter signs its own.
     pub inviter: Option<String>,

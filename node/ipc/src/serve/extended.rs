@@ -13,6 +13,7 @@ use crate::{
         ReportParams, Reported, ResolveParams, Resolved, RouteList, SendParams, Sent, ShareKeep,
         ShareLine, ShareStop, Shares, TunnelForward, TunnelOpen, TunnelPermit,
         crowd::{BeginFile, CrowdView},
+        machines::{FoundNode, MachineList, MachinesQuery, NetworkAmend, NodeFind, RunningApps},
         network::{NetworkUpdate, NetworkView},
         refresh::{AppRefresh, Refreshed},
         relay::RelayStatus,
@@ -130,6 +131,10 @@ impl Extended {
             | Self::ShareStop(..)
             | Self::NetworkShow(..)
             | Self::NetworkUpdate(..)
+            | Self::NetworkMachines(..)
+            | Self::NetworkAmend(..)
+            | Self::NodeFind(..)
+            | Self::NodeRunning(..)
             | Self::NameList(..)
             | Self::NodePing(..)
             | Self::NodeRelay(..)

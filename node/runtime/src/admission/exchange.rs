@@ -55,7 +55,7 @@ async fn exchange(
     let sent = gatekeeper.change(|it| it.answer(now_s, node, &hello));
     if sent.certificate.is_some() {
         // After a crash, the inviter must still know that the code was used.
-        driven(&mut muxer, gatekeeper.flush()).await?;
+        driven(&mut muxer, gatekeeper.flush_guests()).await?;
         tracing::info!(%peer, "admitted a node to the network");
     }
     driven(&mut muxer, write(&mut outbound, &[], &sent)).await?;

@@ -31,7 +31,7 @@ pub(super) fn section(status: &Status) -> Markup {
             ul { @for check in &passed { li { (title(&check.name)) } } }
         }
     };
-    super::section("health", "Health", &content)
+    super::folded_section("health", "Health", &content, !failed.is_empty())
 }
 
 fn finding(check: &Check) -> Markup {

@@ -21,13 +21,9 @@ pub(super) struct NodeIndex<'a> {
 
 impl<'a> NodeIndex<'a> {
     pub(super) fn new(me: &'a str, overview: &'a Overview) -> Self {
-        let members = overview.closed.iter().flat_map(|it| &it.members);
-        let labels = members.filter_map(|it| {
-            let label = it
-                .label
-                .as_deref()
-                .filter(|label| !label.trim().is_empty())?;
-            Some((it.peer.as_str(), without_addresses(label)))
+        let labels = overview.machines.iter().filter_map(|machine| {
+            let name = machine.name.as_deref()?;
+            Some((machine.peer.as_str(), without_addresses(name)))
         });
         Self {
             me,
@@ -36,17 +32,13 @@ impl<'a> NodeIndex<'a> {
         }
     }
 
-    /// Labelled nodes come first. Measurements do not affect the order, so rows stay in place.
+    /// Named nodes come first. Measurements do not affect the order, so rows stay in place.
     pub(super) fn sort_key(&self, peer: &str) -> (bool, bool, Option<(String, Option<u64>)>) {
-        let label = self.labels.get(peer).map(|label| {
-            // "room 2" comes before "room 10".
-            let stem = label.trim_end_matches(|it: char| it.is_ascii_digit());
-            (stem.to_lowercase(), label[stem.len()..].parse::<u64>().ok())
-        });
+        let label = self.labels.get(peer).map(|label| words::name_order(label));
         (peer != self.me, label.is_none(), label)
     }
 
-    /// The label and the short id. Several nodes may have one label.
+    /// The name and the short id.
     pub(super) fn name(&self, peer: &str) -> Markup {
         html! {
             @if let Some(label) = self.labels.get(peer) { bdi { (label) } " " }

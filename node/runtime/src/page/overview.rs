@@ -2,8 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use opus_apps::ContentKind;
 use opus_ipc::message::{
-    ReplicaPage, Via, crowd::PartnerLine, network::NetworkView, survey::OverlayTree,
+    ReplicaPage, Via,
+    crowd::PartnerLine,
+    machines::{MachineLine, RunningApp},
+    network::NetworkView,
+    survey::OverlayTree,
 };
 use opus_site::AppState;
 use opus_transport::traffic::PastRates;
@@ -13,7 +18,10 @@ pub struct Overview {
     /// Connected and recently measured nodes, by peer id.
     pub(crate) nodes: BTreeMap<String, NearNode>,
     pub(crate) closed: Option<NetworkView>,
+    /// Empty in an open network.
+    pub(crate) machines: Vec<MachineLine>,
     pub(crate) apps: Vec<AppOverview>,
+    pub(crate) running: Vec<RunningApp>,
     /// Oldest first.
     pub(crate) history: Vec<PastRates>,
 }
@@ -32,6 +40,11 @@ pub(crate) struct AppOverview {
     /// `name.owner`.
     pub(crate) app: String,
     pub(crate) is_service: bool,
+    pub(crate) is_group: bool,
+    pub(crate) content: Option<ContentKind>,
+    /// The peer id of its root.
+    pub(crate) source: Option<String>,
+    pub(crate) takes_part: bool,
     /// Its state, if this node is no member of its overlay.
     pub(crate) outside: Option<AppState>,
     /// Payload at this node, bit/s.
@@ -43,4 +56,6 @@ pub(crate) struct AppOverview {
     pub(crate) partners: Vec<PartnerLine>,
     /// The list of a service's root, or why it is missing.
     pub(crate) replicas: Option<Result<ReplicaPage, String>>,
+    /// The peer ids of the nodes that can serve its content, if any has answered.
+    pub(crate) holders: Option<Vec<String>>,
 }

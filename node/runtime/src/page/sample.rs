@@ -6,6 +6,7 @@ use opus_core::{NodeId, Seed};
 use opus_ipc::message::{
     AppTraffic, Check, ListedReplica, NodeLimits, OverlayLine, OverlaySums, ReplicaPage, Resources,
     Status, Traffic, Verdict, Via,
+    machines::{MachineLine, RunningApp},
     network::{NetworkMember, NetworkView},
     survey::{OverlayTree, TreeMember},
 };
@@ -142,21 +143,8 @@ pub fn overview(size: usize) -> Overview {
             },
         )
     });
-    let members = peers.iter().enumerate().map(|(at, peer)| NetworkMember {
-        peer: peer.clone(),
-        state: "member".to_owned(),
-        label: Some(format!("room {at}")),
-        invitation: None,
-        joined: NOW_S - 9_000,
-    });
-    let closed = NetworkView {
-        members: members.collect(),
-        invitations: Vec::new(),
-        expelled: Vec::new(),
-        inviter: Some(me.clone()),
-        version: 1,
-        unlisted: None,
-    };
+    let closed = network(&peers, &me);
+    let machines = closed.members.iter().cloned().map(machine).collect();
     let tree = OverlayTree {
         app: "news.yqzr2w3kabcd".to_owned(),
         kind: "tree".to_owned(),
@@ -168,6 +156,7 @@ pub fn overview(size: usize) -> Overview {
     let stream = AppOverview {
         app: tree.app.clone(),
         tree: Some(tree),
+        takes_part: true,
         ..AppOverview::default()
     };
     let replicas = peers
@@ -187,6 +176,8 @@ pub fn overview(size: usize) -> Overview {
     Overview {
         nodes: nodes.collect(),
         closed: Some(closed),
+        machines,
+        running: running(),
         apps: vec![stream, service],
         history: history.collect(),
     }
@@ -208,4 +199,37 @@ fn branch(peers: &[String], at: usize, depth: u8) -> Vec<TreeMember> {
     }];
     members.extend(children.flat_map(|child| branch(peers, child, depth + 1)));
     members
+}
+
+fn network(peers: &[String], inviter: &str) -> NetworkView {
+    let members = peers.iter().enumerate().map(|(at, peer)| NetworkMember {
+        peer: peer.clone(),
+        state: "member".to_owned(),
+        label: Some(format!("room {at}")),
+        invitation: None,
+        joined: NOW_S - 9_000,
+    });
+    NetworkView {
+        members: members.collect(),
+        invitations: Vec::new(),
+        expelled: Vec::new(),
+        inviter: Some(inviter.to_owned()),
+        version: 1,
+        unlisted: None,
+    }
+}
+
+fn machine(member: NetworkMember) -> MachineLine {
+    let mut line = MachineLine::default();
+    (line.peer, line.state, line.name) = (member.peer, member.state, member.label);
+    (line.online, line.version) = (true, Some("0.4.0".to_owned()));
+    line
+}
+
+fn running() -> Vec<RunningApp> {
+    let mut site = RunningApp::default();
+    (site.app, site.kind) = ("blog.yqzr2w3kabcd".to_owned(), "site".to_owned());
+    "held by 3 nodes".clone_into(&mut site.state);
+    site.urls.push("https://blog.example.org".to_owned());
+    vec![site]
 }

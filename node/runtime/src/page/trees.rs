@@ -21,7 +21,12 @@ const STALE_S: u64 = 6;
 
 pub(super) fn section(overview: &Overview, index: &NodeIndex<'_>) -> Markup {
     let mut rows = 0;
-    let articles = overview.apps.iter().map(|app| {
+    let apps = overview
+        .apps
+        .iter()
+        .filter(|app| app.takes_part || app.is_service);
+    let is_empty = apps.clone().next().is_none();
+    let articles = apps.map(|app| {
         let members = app.tree.iter().map(|it| it.nodes.len());
         let replicas = app.replicas.iter().flatten().map(|it| it.nodes.len());
         rows += members.chain(replicas).max().unwrap_or(0);
@@ -29,7 +34,7 @@ pub(super) fn section(overview: &Overview, index: &NodeIndex<'_>) -> Markup {
     });
     let content = html! {
         @for article in articles { (article) }
-        @if overview.apps.is_empty() {
+        @if is_empty {
             p .empty { "This node takes part in no application at present." }
         }
     };
@@ -57,6 +62,9 @@ fn article(app: &AppOverview, index: &NodeIndex<'_>, has_room: bool) -> Markup {
                         (app.app)
                     }
                 },
+                (Some(Ok(list)), ..) if list.nodes.is_empty() && app.content.is_some() => {
+                    p { "Its holders serve it, and start replicas only when there is demand." }
+                }
                 (Some(Ok(list)), ..) => (replicas(app, list, index)),
                 (Some(Err(cause)), ..) => p .gap.cause { (findings::message(cause)) "." },
                 (None, _, Some(AppState::Unattached)) => {

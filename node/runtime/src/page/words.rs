@@ -2,18 +2,15 @@
 
 use opus_config::units;
 use opus_ipc::message::{
-    AppTraffic, Status,
+    AppTraffic, Status, Via,
+    machines::MachineLine,
     survey::{OverlayTree, TreeMember},
 };
+use opus_member::names::{ID_LETTERS, ID_PREFIX};
 use time::OffsetDateTime;
 
 /// Letters of an owner's key that are shown: 40 bits, enough to tell owners apart.
 const OWNER_LETTERS: usize = 8;
-
-/// The start of every peer id.
-pub const ID_PREFIX: &str = "12D3KooW";
-/// Letters of a peer id that are shown after it: 33 bits.
-const ID_LETTERS: usize = 6;
 
 /// Maximum digits of a limit that is shown exactly.
 const EXACT_DIGITS_MAX: usize = 4;
@@ -184,6 +181,78 @@ pub fn carry(policy: &str) -> Option<&'static str> {
 pub fn short_id(peer: &str) -> &str {
     let letters = peer.strip_prefix(ID_PREFIX).unwrap_or(peer);
     letters.get(..ID_LETTERS).unwrap_or(letters)
+}
+
+/// Whether lists show the machine. They omit forgotten ones, and ids that were only ever expelled.
+pub fn is_listed(machine: &MachineLine) -> bool {
+    let was_admitted =
+        machine.joined.is_some() || machine.version.is_some() || machine.state != "expelled";
+    was_admitted && !machine.forgotten
+}
+
+/// Sorts this node first, then members before former ones, and then by name. Being online does not
+/// affect the order, so rows stay in place.
+pub fn sort_machines(machines: &mut [MachineLine], me: &str) {
+    machines.sort_by_cached_key(|machine| {
+        let name = machine.name.as_deref().map(name_order);
+        (
+            machine.peer != me,
+            machine.state != "member",
+            name.is_none(),
+            name,
+        )
+    });
+}
+
+/// A key by which "room 2" comes before "room 10".
+pub(crate) fn name_order(name: &str) -> (String, Option<u64>) {
+    let stem = name.trim_end_matches(|letter: char| letter.is_ascii_digit());
+    (stem.to_lowercase(), name[stem.len()..].parse().ok())
+}
+
+/// A machine's name, its host name with a warning, or a dash.
+pub fn machine_name(machine: &MachineLine) -> String {
+    match (&machine.name, &machine.host) {
+        (Some(name), _) if machine.name_shared => format!("{name} (ambiguous)"),
+        (Some(name), _) => name.clone(),
+        (None, Some(host)) => format!("{host} (unconfirmed)"),
+        (None, None) => "-".to_owned(),
+    }
+}
+
+/// `online`, `last seen 3 hours ago`, or why it is no member.
+pub fn presence(machine: &MachineLine, now_s: u64) -> String {
+    match (machine.state.as_str(), machine.last_seen) {
+        ("member", _) if machine.online => "online".to_owned(),
+        ("member", Some(at_s)) => format!("last seen {} ago", span(now_s.saturating_sub(at_s))),
+        ("member", None) => "offline".to_owned(),
+        (state, _) => state.replace('_', " "),
+    }
+}
+
+/// The path from the node `me` to a machine. Nodes connect only as needed.
+pub fn machine_path(machine: &MachineLine, me: &str) -> &'static str {
+    match machine.path {
+        _ if machine.peer == me => "this node",
+        Some(Via::Direct) => "direct",
+        Some(Via::Relay) => "relayed",
+        None if machine.online => "on demand",
+        None => "-",
+    }
+}
+
+/// A machine's version. Those of older machines are known only to their peers.
+pub fn machine_version(machine: &MachineLine) -> &str {
+    machine.version.as_deref().unwrap_or("older")
+}
+
+/// `2 of 3 online`, of the members among `machines`.
+pub fn online_count(machines: &[MachineLine]) -> String {
+    let members = machines
+        .iter()
+        .filter(|machine| machine.state == "member" && is_listed(machine));
+    let online = members.clone().filter(|machine| machine.online);
+    format!("{} of {} online", online.count(), members.count())
 }
 
 /// `0.4 ms`, `23 ms`, or a dash if it is unknown.

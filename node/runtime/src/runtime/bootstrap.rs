@@ -29,19 +29,22 @@ pub(super) enum BootstrapFailure {
 }
 
 impl BootstrapFailure {
-    /// Classifies a dial error; `None` if the remote side did not cause it.
+    /// Classifies a dial error; `None` unless the remote side of a wanted address caused it.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "all other errors are decisions of this node"
     )]
-    pub(super) fn of(error: &DialError) -> Option<Self> {
+    pub(super) fn of(error: &DialError, is_wanted: impl Fn(&Multiaddr) -> bool) -> Option<Self> {
         match error {
-            DialError::WrongPeerId { obtained, address } => Some(Self::Identity {
-                address: address.clone(),
-                obtained: *obtained,
-            }),
+            DialError::WrongPeerId { obtained, address } if is_wanted(address) => {
+                Some(Self::Identity {
+                    address: address.clone(),
+                    obtained: *obtained,
+                })
+            }
             DialError::Transport(errors) => {
-                let (address, error) = errors.last()?;
+                let mut latest_first = errors.iter().rev();
+                let (address, error) = latest_first.find(|(address, _)| is_wanted(address))?;
                 Some(Self::Unreachable {
                     address: address.clone(),
                     why: innermost(error),
@@ -73,6 +76,34 @@ impl BootstrapFailure {
         };
         let cause = format!("{cause}; that address is {scope}");
         (cause, format!("{fix}; {PUBLIC_NODE}"))
+    }
+
+    /// Like [`Self::explain`], for a node that has worked with this server.
+    pub(super) fn explain_loss(
+        &self,
+        network: &str,
+        me: PeerId,
+        is_alone: bool,
+    ) -> (String, String) {
+        let (at, effect) = (
+            without_peer(self.address().clone()),
+            if is_alone {
+                "no peer is connected"
+            } else {
+                "machines in other homes are out of reach"
+            },
+        );
+        match self {
+            Self::Unreachable { why, .. } => (
+                format!("{effect}; the server at {at} does not answer ({why})"),
+                "check this machine's line, and that the server runs; if it has a new address, \
+                 stop this node and run `opus-node join CODE` with a new code from it"
+                    .to_owned(),
+            ),
+            Self::Closes { .. } | Self::Identity { .. } | Self::Network { .. } => {
+                self.explain(network, me)
+            }
+        }
     }
 
     fn describe(&self, network: &str, me: PeerId) -> (String, String) {
@@ -159,7 +190,7 @@ mod tests {
         let me = PeerId::random();
         let explain = |failure: &BootstrapFailure| failure.explain("lab", me).0;
         let [closed, identity] =
-            errors.map(|error| explain(&BootstrapFailure::of(&error).unwrap()));
+            errors.map(|error| explain(&BootstrapFailure::of(&error, |_| true).unwrap()));
         assert!(
             closed.contains("does not answer (connection refused)"),
             "{closed}"
@@ -176,6 +207,6 @@ mod tests {
             cause.contains("network \"main\", and this node to \"lab\""),
             "{cause}"
         );
-        assert_eq!(BootstrapFailure::of(&DialError::Aborted), None);
+        assert_eq!(BootstrapFailure::of(&DialError::Aborted, |_| true), None);
     }
 }

@@ -1,10 +1,11 @@
 //! Passes the charter between the site, which spreads it, and the gatekeeper, which enforces it.
 
+use opus_member::RosterCommand;
 use opus_site::{Command, DirectoryCommand};
 
 use super::ctx::RuntimeCtx;
 
-/// Gives the newer charter to the side that has the older one, and stores any change.
+/// Gives the newer charter to the side that has the older one. Spreads and stores any change.
 pub(super) fn sync(ctx: &mut RuntimeCtx) {
     let Some(gatekeeper) = ctx.gatekeeper.clone() else {
         return;
@@ -23,5 +24,6 @@ pub(super) fn sync(ctx: &mut RuntimeCtx) {
             }
         }
     }
+    ctx.roster_command(RosterCommand::Spread);
     gatekeeper.flush_later();
 }

@@ -7,6 +7,7 @@ use opus_config::Apps;
 use opus_core::{Contact, Hint, NodeId, OverlayId, Time};
 use opus_dicast::{Command, Dicast};
 use opus_market::cell::Trader;
+use opus_member::{RosterCommand, RosterGossip};
 use opus_overlay::Overlay;
 use opus_probe::Probe;
 use opus_site::{Site, plans::Job};
@@ -117,6 +118,11 @@ impl RuntimeCtx {
         self.swarm.behaviour().opus.trader.machine()
     }
 
+    /// `None` in an open network.
+    pub(super) fn roster(&self) -> Option<&RosterGossip> {
+        Some(self.swarm.behaviour().opus.roster.as_ref()?.machine())
+    }
+
     /// Whether this node is a member of a cluster, which can be a cluster of one.
     pub(super) fn is_in_cluster(&self) -> bool {
         self.dicast().leaf().is_some()
@@ -187,6 +193,12 @@ impl RuntimeCtx {
 
     pub(super) fn trader_command(&mut self, command: opus_market::cell::Command) {
         self.behaviour().opus.trader.command(command);
+    }
+
+    pub(super) fn roster_command(&mut self, command: RosterCommand) {
+        if let Some(roster) = self.behaviour().opus.roster.as_mut() {
+            roster.command(command);
+        }
     }
 
     /// The next request id. Deployments and attachments share one counter, so that the id in a

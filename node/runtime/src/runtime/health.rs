@@ -5,12 +5,17 @@ use std::{collections::BTreeMap, time::Duration};
 use libp2p::{Multiaddr, PeerId, swarm::DialError};
 use opus_core::{OverlayId, Time};
 use opus_dicast::{Scope, aggregate::KeyId};
+use opus_member::Membership;
 use opus_transport::{
-    net::{addr::without_peer, twins},
+    net::{
+        addr::{Reach, peer_of, reach_of, without_peer},
+        twins,
+    },
     task::PanicWatch,
 };
 
 use super::{bootstrap::BootstrapFailure, ctx::RuntimeCtx, event_log::Level};
+use crate::admission::Gatekeeper;
 
 /// Shorter problems are part of a normal start or recovery.
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
@@ -20,6 +25,8 @@ const BOOTSTRAP_GRACE_PERIOD: Duration = Duration::from_secs(3);
 const MISSING_DIVISOR: u64 = 20;
 /// How long dicast counts a lost node as missing.
 const MISSING_FOR: Duration = Duration::from_secs(600);
+/// A restart of the server takes less.
+const SERVER_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// A join, or the search for another parent, takes a few seconds.
 const JOIN_GRACE_PERIOD: Duration = Duration::from_secs(15);
 
@@ -36,6 +43,7 @@ pub(super) struct Health {
     twin: Option<Time>,
     outside: Option<Time>,
     alone: Option<Time>,
+    without_server: Option<Time>,
     missing: Option<(Time, u64, u64)>,
     peak: PeakSize,
     /// The number of expelled nodes at the first poll, and the time of each later expulsion.
@@ -51,10 +59,13 @@ pub(super) struct Health {
 ///
 /// dicast reports an upper bound of the missing nodes, which includes those that have returned,
 /// once for each loss. Only the nodes that the network lacks to its former size are really missing.
+/// One that has stopped in order is not, so only losses since that size count.
 #[derive(Debug, Default)]
 struct PeakSize {
     nodes: u64,
     at: Time,
+    /// The part of dicast's bound that stems from earlier losses.
+    earlier_missing: u64,
 }
 
 /// A connectivity problem.
@@ -64,19 +75,22 @@ pub enum HealthProblem {
     Outside,
     /// The node has no peers, or is the only node in its hierarchy.
     Alone,
+    /// The node needs a public node, has none, and its bootstrap node does not answer.
+    NoServer,
     /// Known nodes are missing: their number, and the total.
     Missing(u64, u64),
 }
 
 impl Health {
     /// Updates the problems. Call it about once a second.
-    pub(super) fn poll(&mut self, ctx: &RuntimeCtx) {
+    pub(super) fn poll(&mut self, ctx: &RuntimeCtx, is_public: bool) {
         let now = ctx.now();
         let members = ctx.dicast().view(now, KeyId::MEMBERS, Scope::Root);
         let expelled = self.recent_expulsions(ctx);
         let (count, missing) = members.map_or((0, 0), |it| {
             let lack = self.peak.lack(now, it.count, it.double_max);
-            (it.count, lack.saturating_sub(expelled).min(it.missing_max))
+            let lost = self.peak.lost(lack, it.missing_max);
+            (it.count, lack.saturating_sub(expelled).min(lost))
         });
         let outside = !ctx.is_in_cluster();
         let alone = ctx.peers.is_empty() || count <= 1;
@@ -84,6 +98,7 @@ impl Health {
         let since = |before: Option<Time>, holds: bool| holds.then(|| before.unwrap_or(now));
         self.outside = since(self.outside, outside);
         self.alone = since(self.alone, alone);
+        self.without_server = since(self.without_server, !is_public && self.lacks_server(ctx));
         self.log_isolation(ctx);
         let before = self.missing.map(|(at, ..)| at);
         let all = count + missing;
@@ -101,6 +116,17 @@ impl Health {
             self.panics_logged = panics.count;
             ctx.log.record(Level::Warn, "life", panics.to_string());
         }
+    }
+
+    fn lacks_server(&self, ctx: &RuntimeCtx) -> bool {
+        let failure = self.bootstrap_failure.as_ref();
+        let is_public =
+            failure.is_some_and(|failure| reach_of(failure.address()) == Some(Reach::Global));
+        let mut servers = ctx.options.bootstrap.iter().filter_map(peer_of);
+
+        is_public
+            && ctx.peers.relays().next().is_none()
+            && !servers.any(|peer| ctx.peers.has(&peer))
     }
 
     /// Gives the user of `join` or `run` the explanation of `status`, once.
@@ -168,8 +194,7 @@ impl Health {
 
     /// Records a failed dial, if it went to a bootstrap address.
     pub(super) fn on_dial_failed(&mut self, ctx: &RuntimeCtx, error: &DialError) {
-        let failure =
-            BootstrapFailure::of(error).filter(|failure| is_bootstrap(ctx, failure.address()));
+        let failure = BootstrapFailure::of(error, |address| is_bootstrap(ctx, address));
         if failure.is_some() {
             self.bootstrap_failure = failure;
         }
@@ -210,7 +235,12 @@ impl Health {
             return Some(HealthProblem::Alone);
         }
         let lasts = |since: Option<Time>| since.is_some_and(|at| now - at >= GRACE_PERIOD);
-        if lasts(self.alone) {
+        let is_server_gone = self
+            .without_server
+            .is_some_and(|at| now - at >= SERVER_GRACE_PERIOD);
+        if is_server_gone && self.joined {
+            Some(HealthProblem::NoServer)
+        } else if lasts(self.alone) {
             Some(HealthProblem::Alone)
         } else if lasts(self.outside) {
             Some(HealthProblem::Outside)
@@ -221,6 +251,17 @@ impl Health {
     }
 
     pub(super) fn explain_isolation(&self, ctx: &RuntimeCtx) -> (String, String) {
+        // A member has reached its server before, also if this run has not.
+        let is_member =
+            |gatekeeper: &Gatekeeper| gatekeeper.read().membership() == Membership::Member;
+        let had_server = self.joined || ctx.gatekeeper.as_ref().is_some_and(is_member);
+        if let Some(failure) = &self.bootstrap_failure
+            && self.without_server.is_some()
+            && had_server
+        {
+            return failure.explain_loss(&ctx.options.network, ctx.peer_id(), ctx.peers.is_empty());
+        }
+
         if !ctx.peers.is_empty() {
             let cause = "peers are connected, but this node has not joined their tree yet";
             let fix = "wait a minute; if the problem persists, restart the node";
@@ -239,9 +280,20 @@ impl PeakSize {
     fn lack(&mut self, now: Time, count: u64, double: u64) -> u64 {
         let nodes = count.saturating_sub(double);
         if nodes >= self.nodes || now - self.at >= MISSING_FOR {
-            *self = Self { nodes, at: now };
+            (self.nodes, self.at) = (nodes, now);
         }
         self.nodes.saturating_sub(count)
+    }
+
+    /// Returns the part of dicast's bound `missing` that has arisen since the peak.
+    fn lost(&mut self, lack: u64, missing: u64) -> u64 {
+        // The bound falls when a loss expires, and does not tell which one.
+        if lack == 0 {
+            self.earlier_missing = missing;
+        } else if missing < self.earlier_missing {
+            self.earlier_missing = 0;
+        }
+        missing - self.earlier_missing
     }
 }
 
@@ -254,6 +306,22 @@ fn is_bootstrap(ctx: &RuntimeCtx, address: &Multiaddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn orderly_stop_after_a_healed_loss_is_no_split() {
+        let mut peak = PeakSize::default();
+        // The lack, dicast's bound, and the expected losses.
+        for (lack, missing, lost) in [
+            (0, 0, 0),
+            (2, 2, 2),
+            (0, 2, 0),
+            (1, 2, 0),
+            (2, 3, 1),
+            (2, 1, 1),
+        ] {
+            assert_eq!(peak.lost(lack, missing), lost, "{lack} {missing}");
+        }
+    }
 
     #[test]
     fn nodes_are_missing_only_until_they_return_or_expire() {

@@ -8,10 +8,11 @@ use std::{sync::Arc, time::Duration};
 use libp2p::Swarm;
 use opus_core::{NodeId, OverlayId, Seed};
 use opus_ipc::message::relay::RelayStatus;
+use opus_member::{RosterCommand, RosterGossip};
 use opus_stack::wiring::Wiring;
 use opus_transport::{
     data::Data,
-    net::{Behaviour, record},
+    net::{Behaviour, record, shared_port::SharedPort},
 };
 
 use super::{
@@ -135,7 +136,7 @@ impl Core {
     /// Updates the addresses, the health and the traffic accounts.
     pub(super) fn tick_network(&mut self) {
         self.addresses.poll(&mut self.ctx);
-        self.health.poll(&self.ctx);
+        self.health.poll(&self.ctx, self.is_public());
         self.limits.account(&self.ctx);
         self.redials.expire(self.ctx.now());
         self.paths().upgrade_to_quic();
@@ -189,6 +190,21 @@ impl Core {
     /// Spreads or enforces a new charter.
     pub(crate) fn sync_charter(&mut self) {
         super::charter::sync(&mut self.ctx);
+    }
+
+    /// The machine that spreads the list of a closed network.
+    pub(crate) fn roster(&self) -> Option<&RosterGossip> {
+        self.ctx.roster()
+    }
+
+    /// Finds the machines that are online, unless the last result is younger than `age_max`.
+    pub(crate) fn call_roll(&mut self, age_max: Duration) {
+        self.ctx.roster_command(RosterCommand::Call(age_max));
+    }
+
+    /// The entrance for nodes that connect to a gateway's port.
+    pub fn shared_port(&self) -> SharedPort {
+        self.ctx.guard.shared_port().clone()
     }
 
     /// Withdraws the values of local programs whose keys have changed.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use opus_ipc::message::Check;
+use opus_member::MachineState;
 use opus_transport::task::PanicWatch;
 
 pub(super) use self::files::DiskProbe;
@@ -12,7 +13,9 @@ use super::{
     ctx::ServiceCtx,
 };
 use crate::{
+    admission::Gatekeeper,
     limits::Limiter,
+    page::words::count,
     runtime::{Core, HealthProblem, Reachability, Stopped},
     sys,
 };
@@ -33,7 +36,12 @@ pub(super) async fn run(ctx: &ServiceCtx, disk: &DiskProbe) -> Result<Vec<Check>
     // `status` reports the first failure. Membership and limits explain many others.
     let mut checks = Vec::from_iter(ctx.handle.gatekeeper().map(super::network::check));
     checks.extend(ctx.process.limiter.iter().flat_map(Limiter::checks));
-    checks.extend(ctx.handle.ask(network_checks).await?);
+    let gatekeeper = ctx.handle.gatekeeper().cloned();
+    checks.extend(
+        ctx.handle
+            .ask(move |core| network_checks(core, gatekeeper.as_ref()))
+            .await?,
+    );
     explain_joining(ctx, &mut checks);
     checks.extend(ctx.process.shares.as_ref().and_then(|it| it.check()));
     checks.extend(permits::check(ctx).await?);
@@ -84,7 +92,7 @@ fn panics_check() -> Check {
     bad("panics", panics.to_string(), fix.to_owned())
 }
 
-fn network_checks(core: &mut Core) -> Vec<Check> {
+fn network_checks(core: &mut Core, gatekeeper: Option<&Gatekeeper>) -> Vec<Check> {
     let listening = core.listening();
     let ports = if listening.is_empty() {
         bad(
@@ -96,10 +104,11 @@ fn network_checks(core: &mut Core) -> Vec<Check> {
         good("ports")
     };
     let peers = match core.health_problem() {
-        Some(HealthProblem::Alone) if core.has_bootstrap() => {
+        Some(HealthProblem::Alone | HealthProblem::NoServer) if core.has_bootstrap() => {
             let (cause, fix) = core.explain_isolation();
             bad("peers", cause, fix)
         }
+        Some(HealthProblem::Alone) => absent_members(core, gatekeeper),
         _ => good("peers"),
     };
     let tree = match core.health_problem() {
@@ -114,7 +123,7 @@ fn network_checks(core: &mut Core) -> Vec<Check> {
             "wait for the partitions to merge; if the problem persists, restart this node"
                 .to_owned(),
         ),
-        Some(HealthProblem::Alone) | None => good("tree"),
+        Some(HealthProblem::Alone | HealthProblem::NoServer) | None => good("tree"),
     };
     let reach = if core.reach() == Reachability::No {
         bad(
@@ -152,6 +161,31 @@ fn network_checks(core: &mut Core) -> Vec<Check> {
     checks.extend(super::content::check_rules(core));
     checks.extend(super::refresh::check(core));
     checks
+}
+
+/// The check `peers` of a node that is alone, and dials no other.
+fn absent_members(core: &Core, gatekeeper: Option<&Gatekeeper>) -> Check {
+    let (Some(gatekeeper), 0) = (gatekeeper, core.peer_count()) else {
+        return good("peers");
+    };
+    let admission = gatekeeper.read();
+    let others = admission.machines().into_iter().filter(|machine| {
+        machine.node != core.me() && machine.state == MachineState::Member && !machine.is_forgotten
+    });
+
+    let cause = match others.count() as u64 {
+        0 if admission.is_in_doubt() => {
+            "no member has reached this server since it was set up again".to_owned()
+        }
+        0 => return good("peers"),
+        others => format!(
+            "this server is alone: none of its {} is connected",
+            count(others, "member")
+        ),
+    };
+    let fix = "if they run, check that port 4801 is open and that this machine has the address in \
+               their codes; after a move, run `opus-node join CODE` at each with a new code";
+    bad("peers", cause, fix.to_owned())
 }
 
 fn limits_check(core: &Core) -> Check {

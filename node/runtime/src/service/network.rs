@@ -17,6 +17,11 @@ use crate::{
 const NEW_CODE: &str = "ask an inviter for a code, stop this node, and run `opus-node join CODE`; \
                         with the network's key, `opus-node invite --key FILE` is enough";
 
+/// The start of the cause with which `status` reports a refused code.
+pub const REFUSED: &str = "the invitation is refused";
+/// With a full list of guests, so many fit into one message. `network.machines` has all.
+const EXPELLED_SHOWN_MAX: usize = 1_000;
+
 pub(super) async fn show(handle: &Handle) -> Result<NetworkView, Fault> {
     // `expel` builds on this view, so it must include a charter that has just arrived.
     handle.ask(Core::sync_charter).await?;
@@ -48,7 +53,7 @@ pub(super) async fn show(handle: &Handle) -> Result<NetworkView, Fault> {
         uses_left: it.uses_left,
         expires: it.expires_s,
     });
-    let expelled = admission.expelled().iter();
+    let expelled = admission.expelled().iter().take(EXPELLED_SHOWN_MAX);
     Ok(NetworkView {
         members: own.into_iter().chain(admitted).collect(),
         invitations: invitations.collect(),
@@ -62,6 +67,11 @@ pub(super) async fn show(handle: &Handle) -> Result<NetworkView, Fault> {
 pub(super) async fn update(handle: &Handle, params: NetworkUpdate) -> Result<Empty, Fault> {
     let gatekeeper = closed(handle)?;
     gatekeeper.change(|it| apply(it, params))?;
+    publish(handle, gatekeeper).await
+}
+
+/// Starts to spread a change, and stores it.
+pub(super) async fn publish(handle: &Handle, gatekeeper: &Gatekeeper) -> Result<Empty, Fault> {
     handle.ask(Core::sync_charter).await?;
     gatekeeper.flush().await.map_err(|error| {
         Fault::new(
@@ -110,7 +120,7 @@ fn apply(admission: &mut Admission, params: NetworkUpdate) -> Result<(), Fault> 
     Ok(())
 }
 
-fn closed(handle: &Handle) -> Result<&Gatekeeper, Fault> {
+pub(super) fn closed(handle: &Handle) -> Result<&Gatekeeper, Fault> {
     let msg = "the network is open; `opus-node create` starts a closed one";
     handle
         .gatekeeper()
@@ -148,7 +158,7 @@ pub fn check(gatekeeper: &Gatekeeper) -> Check {
             "the inviter has not admitted this node yet".to_owned(),
             "check that the inviter runs, and that its port is open; this node keeps trying",
         ),
-        Membership::Refused(why) => (format!("the invitation is refused: {why}"), NEW_CODE),
+        Membership::Refused(why) => (format!("{REFUSED}: {why}"), NEW_CODE),
         Membership::InviterExpelled => ("this node's inviter is expelled".to_owned(), NEW_CODE),
         Membership::Expelled => (
             "this node is expelled from the network".to_owned(),
@@ -161,7 +171,7 @@ pub fn check(gatekeeper: &Gatekeeper) -> Check {
             ),
             (None, Some(node)) => (
                 format!(
-                    "two expulsions conflicted, so some members admit {}",
+                    "two expulsions conflicted, so members of older versions may admit {}",
                     PeerName(node)
                 ),
                 "repeat `opus-node expel` for that node",

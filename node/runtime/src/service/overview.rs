@@ -10,10 +10,12 @@ use std::{
 use futures::future::join_all;
 use opus_apps::{AppKind, PeerName};
 use opus_core::{NodeId, Time};
-use opus_ipc::message::{Fault, ReplicaPage, Role, RouteList, Via};
+use opus_ipc::message::{
+    ContentShow, Fault, ReplicaPage, Role, RouteList, Via, machines::RunningApps,
+};
 use tokio::{sync::Semaphore, time::timeout};
 
-use super::{crowd, ctx::ServiceCtx, network, routes, trees};
+use super::{content, crowd, ctx::ServiceCtx, machines, network, routes, running, trees};
 use crate::{
     page::overview::{AppOverview, NearNode, Overview},
     runtime::Core,
@@ -24,6 +26,10 @@ use crate::{
 const PATIENCE: Duration = Duration::from_millis(700);
 /// Applications on the page: the most overlays of a node. Overflow: unused services are omitted.
 const APPS_MAX: usize = 64;
+/// Machines on the page. Overflow: only `members` lists the others.
+const MACHINES_MAX: usize = 2_000;
+/// The time between the roll calls of an open page. Unused connections still end in between.
+const ROLL_INTERVAL: Duration = Duration::from_secs(20);
 /// Pages of 16 nodes that are read from a service's root.
 const REPLICA_PAGES_MAX: usize = 32;
 /// Concurrent surveys. They may all use one connection, whose substreams are limited.
@@ -55,27 +61,54 @@ impl OverviewCache {
     }
 
     pub(super) async fn read(self: &Arc<Self>, ctx: &Arc<ServiceCtx>) -> Result<Overview, Fault> {
-        let clock = ctx.handle.clock();
         let is_closed = ctx.handle.gatekeeper().is_some();
         let mut overview = ctx.handle.ask(move |core| local(core, is_closed)).await?;
-        if is_closed {
+        if let Some(gatekeeper) = ctx.handle.gatekeeper().cloned() {
             overview.closed = Some(network::show(&ctx.handle).await?);
+            let read = move |core: &mut Core| {
+                core.call_roll(ROLL_INTERVAL);
+                machines::lines(core, &gatekeeper, None, MACHINES_MAX)
+            };
+            overview.machines = ctx.handle.ask(read).await?;
         }
+
+        self.complete(ctx, &mut overview.apps).await;
+        overview.running = running::summarise(ctx, &overview.apps);
+        Ok(overview)
+    }
+
+    /// `node.running`.
+    pub(super) async fn running(
+        self: &Arc<Self>,
+        ctx: &Arc<ServiceCtx>,
+    ) -> Result<RunningApps, Fault> {
+        let is_closed = ctx.handle.gatekeeper().is_some();
+        let mut apps = ctx.handle.ask(move |core| apps(core, is_closed)).await?;
+        self.complete(ctx, &mut apps).await;
+
+        let mut running = RunningApps::default();
+        running.apps = running::summarise(ctx, &apps);
+        Ok(running)
+    }
+
+    /// Adds what other nodes have reported, and asks them again where that is due.
+    async fn complete(self: &Arc<Self>, ctx: &Arc<ServiceCtx>, apps: &mut [AppOverview]) {
+        let clock = ctx.handle.clock();
         let mut updates = Vec::new();
-        for app in self.take_due(clock.now(), &overview.apps) {
+        for app in self.take_due(clock.now(), apps) {
             let update = Arc::clone(self).update(Arc::clone(ctx), app);
             updates.push(opus_transport::task::spawn(update));
         }
         drop(timeout(PATIENCE, join_all(updates)).await);
         let cached = self.lock();
-        for app in &mut overview.apps {
+        for app in apps {
             if let Some((at, latest)) = cached.get(&app.app).and_then(|it| it.latest.clone()) {
                 app.age_s = clock.now().since(at).as_secs();
                 app.tree = latest.tree;
                 app.replicas = latest.replicas;
+                app.holders = latest.holders;
             }
         }
-        Ok(overview)
     }
 
     /// Forgets all applications but `apps`, and returns those to update.
@@ -96,7 +129,9 @@ impl OverviewCache {
 
     async fn update(self: Arc<Self>, ctx: Arc<ServiceCtx>, mut app: AppOverview) {
         if app.is_service {
-            app.replicas = Some(replicas(&ctx, &app.app).await.map_err(|fault| fault.msg));
+            let (replicas, holders) = tokio::join!(replicas(&ctx, &app.app), holders(&ctx, &app));
+            app.replicas = Some(replicas.map_err(|fault| fault.msg));
+            app.holders = holders;
         }
         let _permit = self.surveys.acquire().await;
         // It fails only outside the overlay, which `state` explains.
@@ -125,6 +160,21 @@ async fn replicas(ctx: &ServiceCtx, app: &str) -> Result<ReplicaPage, Fault> {
     Ok(all)
 }
 
+/// The nodes that can serve hosted content. `None` if none has answered.
+async fn holders(ctx: &ServiceCtx, app: &AppOverview) -> Option<Vec<String>> {
+    app.content?;
+    let params = ContentShow {
+        app: Some(app.app.clone()),
+    };
+    let lines = content::show(ctx, params).await.ok()?.lines;
+
+    let is_answered = !lines.is_empty();
+    let ready = lines
+        .into_iter()
+        .filter(|line| line.ready && line.role != "spare");
+    is_answered.then(|| ready.map(|line| line.node).collect())
+}
+
 /// The parts that this node knows without asking.
 fn local(core: &mut Core, is_closed: bool) -> Overview {
     let now = core.now();
@@ -136,13 +186,13 @@ fn local(core: &mut Core, is_closed: bool) -> Overview {
     }
     Overview {
         nodes,
-        closed: None,
         apps,
         history: activity.history(now),
+        ..Overview::default()
     }
 }
 
-/// The applications in which this node takes part, and the running services of a closed network.
+/// The applications in which this node takes part, and all that run in a closed network.
 fn apps(core: &Core, is_closed: bool) -> Vec<AppOverview> {
     let takes_part = |overlay| core.site().participation(overlay).is_some();
     let mut rows: Vec<_> = core
@@ -153,13 +203,23 @@ fn apps(core: &Core, is_closed: bool) -> Vec<AppOverview> {
     rows.retain(|row| {
         let is_relevant = is_closed || core.subscription(row.app.overlay).is_some();
         // Reading the replicas subscribes too, so a subscription alone must not list a service.
-        let is_offered = row.app.spec.kind == AppKind::Service && row.root.is_some();
+        let is_service = row.app.spec.kind == AppKind::Service;
+        let is_offered = row.root.is_some() && (is_service || is_closed);
         takes_part(row.app.overlay) || (is_offered && is_relevant)
     });
     rows.sort_by_key(|row| (!takes_part(row.app.overlay), &row.app.spec.name));
     let apps = rows.iter().take(APPS_MAX).map(|row| AppOverview {
         app: row.app.app.to_string(),
         is_service: row.app.spec.kind == AppKind::Service,
+        is_group: row.app.spec.kind == AppKind::MultiSender,
+        content: row
+            .app
+            .spec
+            .content
+            .as_ref()
+            .map(|content| content.current.kind),
+        source: row.root.map(|root| PeerName(root.id).to_string()),
+        takes_part: takes_part(row.app.overlay),
         outside: core
             .overlay()
             .status(row.app.overlay)

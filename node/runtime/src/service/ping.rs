@@ -3,7 +3,7 @@
 //! It times the negotiation of substreams, which nodes of all versions answer on any connection.
 //! The probe never uses circuits, and libp2p's ping runs only at its own interval.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use opus_apps::PeerName;
 use opus_core::NodeId;
@@ -11,15 +11,13 @@ use opus_ipc::message::{
     Code, Fault, Role, Via,
     survey::{NodePing, Pinged},
 };
+use opus_member::names::ID_LETTERS_MIN;
 use opus_swarm::streams::DIRECT_WAIT;
 use opus_tunnel::{Carrier, PathAction};
 use tokio::time::{sleep, timeout};
 
-use super::{ctx::ServiceCtx, network, trees::labels};
-use crate::{
-    page::words::ID_PREFIX,
-    runtime::{Handle, Stopped, paths::SurveyPath},
-};
+use super::{ctx::ServiceCtx, machines, network};
+use crate::runtime::{Handle, Stopped, paths::SurveyPath};
 
 /// Concurrent pings. Too many substreams end their connection. Overflow: `busy`.
 pub(super) const PINGS_MAX: usize = 16;
@@ -28,13 +26,11 @@ const WAIT_MS_MAX: u64 = 60_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time after which a connection is suspect, and another one is dialled.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(4);
-/// Fewer letters of an id would match a mistyped label by chance.
-const LETTERS_MIN: usize = 4;
 
 pub(super) async fn ping(ctx: &ServiceCtx, role: Role, params: NodePing) -> Result<Pinged, Fault> {
     let handle = &ctx.handle;
     network::require_not_expelled(handle)?;
-    let node = find(ctx, role, params.peer.trim()).await?;
+    let node = machines::select(ctx, role, &params.peer, ID_LETTERS_MIN).await?;
     let peer = PeerName(node).to_string();
     if node == handle.me() {
         let msg = format!("{peer} is this node; name another one");
@@ -72,7 +68,7 @@ pub(super) async fn ping(ctx: &ServiceCtx, role: Role, params: NodePing) -> Resu
     };
     Ok(Pinged {
         peer,
-        label: labels(handle, role).remove(&node),
+        label: machines::names(handle, role).remove(&node),
         via,
         transport: transport.to_owned(),
         relay: path.relay.map(|it| it.to_string()),
@@ -85,48 +81,6 @@ fn is_expelled(handle: &Handle, node: NodeId) -> bool {
     handle
         .gatekeeper()
         .is_some_and(|it| it.read().expelled().contains(&node))
-}
-
-/// The node with `text` as its id, its label or the start of its id.
-async fn find(ctx: &ServiceCtx, role: Role, text: &str) -> Result<NodeId, Fault> {
-    if let Ok(PeerName(node)) = PeerName::from_input(text) {
-        return Ok(node);
-    }
-    let bare = opus_apps::pasted::bare(text);
-    let labelled = labels(&ctx.handle, role)
-        .into_iter()
-        .filter(|(_, label)| label.trim() == text || label.trim() == bare);
-    let mut found: BTreeSet<NodeId> = labelled.map(|(node, _)| node).collect();
-    // A machine that has joined again may have the label of its expelled identity.
-    if found.iter().any(|&it| !is_expelled(&ctx.handle, it)) {
-        found.retain(|&it| !is_expelled(&ctx.handle, it));
-    }
-    let letters = bare.strip_prefix(ID_PREFIX).unwrap_or(&bare);
-    if found.is_empty() && bare.len() >= LETTERS_MIN {
-        found.extend(ctx.handle.ask(|core| core.known_nodes()).await?);
-        found.extend(ctx.surveys.nodes());
-        let start = format!("{ID_PREFIX}{letters}");
-        found.retain(|&it| PeerName(it).to_string().starts_with(&start));
-    }
-    if found.len() > 1 {
-        let ids: Vec<_> = found
-            .iter()
-            .take(8)
-            .map(|&it| PeerName(it).to_string())
-            .collect();
-        let msg = format!(
-            "{text:?} matches {} nodes, such as {}",
-            found.len(),
-            ids.join(", ")
-        );
-        return Err(Fault::new(Code::BadRequest, msg).help("pass a whole peer id"));
-    }
-    found.pop_first().ok_or_else(|| {
-        let text: String = text.chars().take(100).collect();
-        let msg = format!("no known node has {text:?} as its label or at the start of its id");
-        Fault::new(Code::NotFound, msg)
-            .help("pass a whole peer id; only an inviter's admins can use labels")
-    })
 }
 
 /// Returns round trips on one path, in ms. A new circuit gets `punch_wait` to become direct.

@@ -1,19 +1,13 @@
-//! `overlay.tree`: the result of a survey, with peer ids and labels.
-
-use std::collections::BTreeMap;
+//! `overlay.tree`: the result of a survey, with peer ids and names.
 
 use opus_apps::PeerName;
-use opus_core::NodeId;
 use opus_ipc::message::{
     Fault, Role,
     survey::{OverlayTree, TreeMember},
 };
 
-use super::{ctx::ServiceCtx, faults::parse_app, overlays};
-use crate::{
-    runtime::Handle,
-    survey::wire::{ReportState, with_parents},
-};
+use super::{ctx::ServiceCtx, faults::parse_app, machines, overlays};
+use crate::survey::wire::{ReportState, with_parents};
 
 pub(super) async fn tree(ctx: &ServiceCtx, role: Role, app: &str) -> Result<OverlayTree, Fault> {
     let app = parse_app(app)?;
@@ -23,7 +17,7 @@ pub(super) async fn tree(ctx: &ServiceCtx, role: Role, app: &str) -> Result<Over
     });
     let (app, status) = place.await??;
     let reports = ctx.surveys.whole(&status).await;
-    let mut labels = labels(&ctx.handle, role);
+    let mut labels = machines::names(&ctx.handle, role);
     let nodes = with_parents(None, &reports).map(|(parent, report)| TreeMember {
         peer: PeerName(report.node).to_string(),
         label: labels.remove(&report.node),
@@ -46,18 +40,6 @@ pub(super) async fn tree(ctx: &ServiceCtx, role: Role, app: &str) -> Result<Over
         age_ms: reports.iter().map(|it| it.age_ms).max().unwrap_or(0).into(),
         nodes: nodes.collect(),
     })
-}
-
-/// The labels of the nodes that this node has admitted. As in `network.show`, only for admins.
-pub(super) fn labels(handle: &Handle, role: Role) -> BTreeMap<NodeId, String> {
-    let Some(gatekeeper) = handle.gatekeeper().filter(|_| role == Role::Admin) else {
-        return BTreeMap::new();
-    };
-    let admission = gatekeeper.read();
-    let guests = admission.guests().admitted().iter();
-    guests
-        .filter_map(|it| Some((it.node, it.label.clone()?)))
-        .collect()
 }
 
 const fn state_name(state: ReportState) -> &'static str {

@@ -58,8 +58,7 @@ impl Manager {
     }
 
     /// Errors: this instance does not run, as in most containers.
-    pub(super) fn require_running(&self, has_code: bool) -> Result<(), Failure> {
-        let foreground = if has_code { "join CODE" } else { "run" };
+    pub(super) fn require_running(&self, foreground: &str) -> Result<(), Failure> {
         if !is_booted() {
             let message = "systemd does not run on this system, so nothing was installed; run the \
                            node in the foreground instead, as a container's command or under \
@@ -106,10 +105,10 @@ impl Manager {
         Ok(())
     }
 
-    /// Makes the service's user the owner of a file.
+    /// Makes the service's user the owner of a file, or of a directory with all in it.
     pub(super) fn give_to_service(&self, path: &Path) -> Result<(), Failure> {
         if self.scope == Scope::System {
-            run(Command::new("chown").arg("opus:").arg(path))?;
+            run(Command::new("chown").args(["-R", "opus:"]).arg(path))?;
         }
         Ok(())
     }
@@ -173,6 +172,12 @@ impl Manager {
             self.systemctl(&["daemon-reload"])?;
         }
         Ok(had_files || was_enabled || was_active)
+    }
+
+    /// Whether the service's process has this id.
+    pub(super) fn runs(&self, pid: u32) -> bool {
+        let shown = self.systemctl(&["show", "--property=MainPID", "--value", UNIT]);
+        shown.is_ok_and(|shown| shown == pid.to_string())
     }
 
     /// The owner's next steps after an installation.

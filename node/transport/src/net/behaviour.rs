@@ -15,6 +15,7 @@ use opus_core::Seed;
 use opus_dicast::Dicast;
 use opus_fetch::{Spread, compat::Fetch};
 use opus_market::cell::Trader;
+use opus_member::RosterGossip;
 use opus_overlay::Overlay;
 use opus_probe::Probe;
 use opus_site::{Site, access::Exchange, help::Help};
@@ -127,6 +128,8 @@ pub struct Opus {
     pub fetch: opus_swarm::Behaviour<Fetch>,
     /// Transfer of hosted content.
     pub spread: opus_swarm::Behaviour<Spread>,
+    /// The list of machines, in a closed network.
+    pub roster: Toggle<opus_swarm::Behaviour<RosterGossip>>,
     /// Tunnels from clients to service replicas.
     pub tunnels: streams::Behaviour,
     /// Tunnels of version 2.
@@ -279,6 +282,8 @@ pub struct Machines {
     pub trader: Trader,
     /// Transfer of application programs.
     pub fetch: Fetch,
+    /// The list of machines, in a closed network.
+    pub roster: Option<RosterGossip>,
     /// The data plane.
     pub data: std::sync::Arc<Data>,
 }
@@ -327,6 +332,9 @@ impl Behaviour {
             ),
         };
         let reach = reach_of(me, options, relay_client, seed);
+        let roster = machines.roster;
+        let roster =
+            roster.map(|roster| opus_swarm::Behaviour::new(roster, clock, swarm.direct_only()));
         let opus = Opus {
             probe: opus_swarm::Behaviour::new(machines.probe, clock, swarm.direct_only()),
             dicast: dicast_of(machines.dicast, clock, swarm),
@@ -337,6 +345,7 @@ impl Behaviour {
             trader: opus_swarm::Behaviour::new(machines.trader, clock, swarm),
             fetch: opus_swarm::Behaviour::new(machines.fetch, clock, swarm),
             spread: spread_of(swarm, clock, rng("spread")),
+            roster: roster.into(),
             tunnels: streams::Behaviour::new(TUNNEL_PROTOCOL, local).passive(),
             tunnels_2: streams::Behaviour::new(TUNNEL_PROTOCOL_2, local).passive(),
             tunnels_3: streams::Behaviour::new(TUNNEL_PROTOCOL_3, local)

@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 use libp2p::{Multiaddr, PeerId};
 use opus_core::Time;
 
-use super::addr::{Policy, is_relayed, relay_of, without_peer};
+use super::{
+    addr::{Policy, is_relayed, relay_of, without_peer},
+    shared_port::fallback_of,
+};
 
 /// Maximum datagram addresses per peer; a request goes to all. Overflow: evicts the oldest.
 const DATAGRAM_ADDRESSES_MAX: usize = 3;
@@ -229,6 +232,22 @@ impl AddressBook {
         let (circuits, direct): (Vec<_>, Vec<_>) = learned.partition(|address| is_relayed(address));
         let all = entry.configured.iter().chain(direct).chain(circuits);
         all.cloned().collect()
+    }
+
+    /// Like [`Self::addresses`]. After a failed dial, it adds the ports of gateways.
+    pub fn addresses_to_dial(&self, peer: &PeerId) -> Vec<Multiaddr> {
+        let mut addresses = self.addresses(peer);
+        if let Some(entry) = self.entries.get(peer).filter(|entry| entry.failures > 0) {
+            addresses.extend(entry.configured.iter().filter_map(fallback_of));
+        }
+        addresses
+    }
+
+    /// Drops the addresses of `peer` that others have reported.
+    pub fn forget_learned(&mut self, peer: &PeerId) {
+        if let Some(entry) = self.entries.get_mut(peer) {
+            entry.learned.clear();
+        }
     }
 
     /// The addresses of `peer` that may be shared with other nodes.

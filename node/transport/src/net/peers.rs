@@ -438,7 +438,7 @@ impl NetworkBehaviour for Behaviour {
     ) -> Result<Vec<Multiaddr>, ConnectionDenied> {
         self.dials.on_started(id, peer, addresses);
         Ok(peer
-            .map(|peer| self.book.addresses(&peer))
+            .map(|peer| self.book.addresses_to_dial(&peer))
             .unwrap_or_default())
     }
 

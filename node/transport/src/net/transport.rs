@@ -39,6 +39,7 @@ use super::{
     limits::Lists,
     quic::{QuicOptions, QuicSettings, QuicTransport},
     security::Security,
+    shared_port::{SharedPort, fallback_of},
     tls::Tls,
 };
 use crate::traffic::{Ports, Traffic, metered};
@@ -65,6 +66,7 @@ pub struct Guard {
     rules: Arc<Mutex<Rules>>,
     traffic: Traffic,
     dialled: Arc<Mutex<DialledHosts>>,
+    shared_port: SharedPort,
 }
 
 #[derive(Debug)]
@@ -90,6 +92,7 @@ impl Guard {
             rules: Arc::new(Mutex::new(rules)),
             traffic: Traffic::default(),
             dialled: Arc::default(),
+            shared_port: SharedPort::default(),
         }
     }
 
@@ -126,6 +129,11 @@ impl Guard {
     /// The public hosts that this node has recently dialled from its listening ports.
     pub fn dialled_hosts(&self) -> MutexGuard<'_, DialledHosts> {
         self.dialled.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The entrance for connections that arrive at a gateway's port.
+    pub const fn shared_port(&self) -> &SharedPort {
+        &self.shared_port
     }
 
     /// Replaces the policy.
@@ -185,7 +193,10 @@ fn dialled_for(configured: &[Multiaddr]) -> Vec<Multiaddr> {
             .take_while(|part| !matches!(part, Protocol::P2pCircuit))
             .collect()
     };
-    configured.iter().map(direct).map(without_peer).collect()
+    let dialled = configured.iter().map(direct).map(without_peer);
+    dialled
+        .flat_map(|address| fallback_of(&address).into_iter().chain([address]))
+        .collect()
 }
 
 /// Why an address is not dialled.
@@ -277,6 +288,7 @@ fn direct(
         tls: tls.ok().map(|tls| (tls, guard.traffic.clone())),
     };
     let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true));
+    let tcp = guard.shared_port.extend(tcp, psk.is_some());
     let Some(key) = psk else {
         let options = QuicOptions {
             window_bytes: guard.rules().window,

@@ -36,6 +36,7 @@ fn node(index: usize, wires: &Wires) -> (NodeId, Swarm<Behaviour>) {
     let clock = Clock::new();
     let rng = |purpose| seed.derive(purpose, 0).rng();
     let machines = Machines {
+        roster: None,
         probe: Probe::new(opus_probe::Config::default(), rng("probe")),
         dicast: Dicast::new(
             opus_dicast::Config::default(),

@@ -119,7 +119,8 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-web", "node/web", Kind::Plain, "content fetch http ipc places"),
     room("opus-config", "node/config", Kind::Network, "apps core ipc keys overlay site swarm text"),
     room("opus-transport", "node/transport", Kind::Network,
-        "config congestion core dicast fetch ipc market model overlay probe relay site swarm"),
+        "config congestion core dicast fetch ipc market member model overlay probe relay site \
+         swarm"),
     room("opus-poll", "node/poll", Kind::Network, "transport"),
     room("opus-runtime", "node/runtime", Kind::Network,
         "apps config core dicast fetch fuzz-targets ipc market model overlay probe relay site \

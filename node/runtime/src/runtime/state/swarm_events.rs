@@ -6,7 +6,7 @@ use libp2p::{
     identify,
     kad::{self, QueryId, QueryResult},
     mdns, ping, relay,
-    swarm::{ConnectionId, SwarmEvent},
+    swarm::{ConnectionId, DialError, SwarmEvent},
 };
 use opus_core::Machine;
 use opus_dicast::{Command, Dicast};
@@ -18,7 +18,7 @@ use opus_transport::net::{
 };
 
 use super::Core;
-use crate::runtime::{ctx::COMMAND_ID, event_log::Level, peers::PeerConnection};
+use crate::runtime::{ctx::COMMAND_ID, event_log::Level, peers::PeerConnection, successor};
 
 /// Maximum number of addresses taken from one identify message.
 const IDENTIFY_ADDRESSES_MAX: usize = 8;
@@ -87,9 +87,7 @@ impl Core {
                     .record(Level::Warn, "reach", format!("a listener failed: {error}"));
             }
             SwarmEvent::OutgoingConnectionError { peer_id, error, .. } => {
-                tracing::debug!(?peer_id, %error, "dial failed");
-                self.redials.on_dial_failed(self.ctx.now(), peer_id, &error);
-                self.health.on_dial_failed(&self.ctx, &error);
+                self.on_dial_failed(peer_id, &error);
             }
             SwarmEvent::IncomingConnectionError {
                 error,
@@ -113,6 +111,17 @@ impl Core {
         };
         let msg = format!("{what} {address}");
         self.ctx.log.record(level, "reach", msg);
+    }
+
+    fn on_dial_failed(&mut self, peer_id: Option<PeerId>, error: &DialError) {
+        tracing::debug!(?peer_id, %error, "dial failed");
+        self.redials.on_dial_failed(self.ctx.now(), peer_id, error);
+
+        if successor::follow(&mut self.ctx, peer_id, error) {
+            self.health.forget_bootstrap_failure();
+        } else {
+            self.health.on_dial_failed(&self.ctx, error);
+        }
     }
 
     fn on_connected(&mut self, peer: PeerId, connection: ConnectionId, end: &ConnectedPoint) {
@@ -161,6 +170,11 @@ impl Core {
                 OpusEvent::Trader(event) => self.market.on_trader_event(&mut self.ctx, event),
                 OpusEvent::Spread(event) => self.content().on_event(event),
                 OpusEvent::Fetch(event) => self.on_fetch_event(event),
+                OpusEvent::Roster(event) => {
+                    if let Some(never) = self.ctx.unwrap_adapted("roster", event) {
+                        match never {}
+                    }
+                }
                 OpusEvent::Tunnels(never)
                 | OpusEvent::Tunnels2(never)
                 | OpusEvent::Tunnels3(never)

@@ -1,0 +1,330 @@
+//! `expel`: signs a statement for each node, and a charter for released members.
+
+use std::{
+    collections::BTreeSet,
+    io::{self, IsTerminal},
+    time::Duration,
+};
+
+use opus_apps::{PeerName, REVOKED_MAX};
+use opus_config::wall_clock::since_1970;
+use opus_core::NodeId;
+use opus_ipc::{
+    client::Client,
+    message::{
+        NodePeers,
+        machines::{MACHINES_FEATURE, MachineLine, NetworkAmend},
+        network::NetworkUpdate,
+    },
+};
+use opus_member::{EXPULSIONS_MAX, NetworkKey};
+use opus_runtime::page::words::count;
+use serde_json::json;
+
+use super::{
+    args::Global,
+    connect::connect,
+    exit::{Exit, Failure},
+    identify::{find_targets, parse_node},
+    invite::ask,
+    members::{machines_of, mention, uninformed, wait_for_members},
+    network_key::NetworkKeyArg,
+    output::{Output, warn},
+};
+
+/// Time in which a charter from another member usually arrives.
+const SPREAD_TIME: Duration = Duration::from_millis(500);
+const MERGES_MAX: u32 = 10;
+/// Statements in one call, which then stays within the limits of a message.
+const STATEMENTS_PER_CALL: usize = 2_000;
+
+/// Options of `expel`.
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct ExpelArgs {
+    /// Names or peer ids, from `members`. An inviter takes the nodes that it admitted with it
+    #[arg(required = true, value_name = "PEER")]
+    peers: Vec<String>,
+    /// Only show whom it would expel and lock out
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask before it locks out other members
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    key: NetworkKeyArg,
+}
+
+/// Expels the given nodes, after it has named the members that this locks out.
+pub(super) async fn expel(
+    global: &Global,
+    args: &ExpelArgs,
+    output: &mut Output,
+) -> Result<Exit, Failure> {
+    let client = connect(global).await?;
+    let key = args.key.load(&client).await?;
+    wait_for_members(&client).await?;
+    let view = client.network().await?;
+    if view.members.first().is_none_or(|own| own.state != "member") {
+        let message = "this node is not a member, so it cannot pass on an expulsion";
+        return Err(Failure::failed(message).help("run it at a member"));
+    }
+
+    let list = machines_of(&client, &view, false).await?;
+    let known: Vec<_> = list
+        .machines
+        .iter()
+        .flat_map(|machine| parse_node(&machine.peer))
+        .collect();
+    let targets = find_targets(&client, &args.peers, &known).await?;
+    let me = client.welcome();
+    if targets.contains(&me.id) {
+        return Err(Failure::usage("a node cannot expel itself")
+            .help("run it at another member, or opus-node leave"));
+    }
+
+    // Its own guests stay expellable, so that a stolen one need not wait for a member.
+    let ids: Vec<_> = targets
+        .iter()
+        .map(|&node| PeerName(node).to_string())
+        .collect();
+    let is_guest = |id: &String| view.members.iter().any(|member| member.peer == *id);
+    if list.in_doubt && !ids.iter().all(is_guest) {
+        return Err(uninformed());
+    }
+
+    let locked_out = locked_out(&list.machines, &ids, &me.node);
+    announce(&locked_out, args)?;
+    if !args.dry_run {
+        let loses_inviter = view
+            .inviter
+            .as_ref()
+            .is_some_and(|inviter| ids.contains(inviter));
+        apply(&client, &key, &targets, &list.machines, loses_inviter).await?;
+    }
+
+    let locked_out: Vec<_> = locked_out.iter().map(|machine| &machine.peer).collect();
+    let document = json!({"expelled": ids, "locked_out": locked_out, "dry_run": args.dry_run});
+    output.done(&document, |to| {
+        let verb = if args.dry_run {
+            "would expel"
+        } else {
+            "expelled"
+        };
+        ids.iter().try_for_each(|id| {
+            let name = list
+                .machines
+                .iter()
+                .find(|machine| machine.peer == *id)
+                .and_then(|machine| machine.name.as_ref());
+            writeln!(
+                to,
+                "{verb} {id}{}",
+                name.map(|name| format!(" ({name})")).unwrap_or_default()
+            )
+        })
+    })
+}
+
+/// The members that have certificates only from `targets`. This node makes itself an inviter.
+fn locked_out<'a>(
+    machines: &'a [MachineLine],
+    targets: &[String],
+    me: &str,
+) -> Vec<&'a MachineLine> {
+    let is_locked_out = |machine: &&MachineLine| {
+        let depends = !machine.inviters.is_empty()
+            && machine
+                .inviters
+                .iter()
+                .all(|inviter| targets.contains(inviter));
+        depends
+            && machine.state == "member"
+            && machine.peer != me
+            && !targets.contains(&machine.peer)
+    };
+    machines.iter().filter(is_locked_out).collect()
+}
+
+/// Scripts of earlier releases expel inviters without a flag, so only a terminal is asked.
+fn announce(locked_out: &[&MachineLine], args: &ExpelArgs) -> Result<(), Failure> {
+    if locked_out.is_empty() {
+        return Ok(());
+    }
+
+    let names: Vec<_> = locked_out.iter().map(|machine| mention(machine)).collect();
+    warn(&format!(
+        "this also locks out {}, which then need new codes: {}\n\
+         to keep them: opus-node members confirm PEER..",
+        count(names.len() as u64, "member"),
+        names.join(", ")
+    ));
+    if !args.yes && !args.dry_run && io::stdin().is_terminal() && !ask("Lock them out?") {
+        return Err(Failure::failed("no node is expelled"));
+    }
+    Ok(())
+}
+
+async fn apply(
+    client: &Client,
+    key: &NetworkKey,
+    targets: &[NodeId],
+    machines: &[MachineLine],
+    loses_inviter: bool,
+) -> Result<(), Failure> {
+    let has_roster = client.has_feature(MACHINES_FEATURE);
+    let limit = if has_roster {
+        EXPULSIONS_MAX
+    } else {
+        REVOKED_MAX
+    };
+    let all = expelled(machines, targets);
+    if all.len() > limit {
+        let failure = Failure::failed(format!(
+            "this node's network can expel at most {limit} nodes"
+        ));
+        return Err(
+            failure.help("start a new one: opus-node leave, and opus-node create --key NEW")
+        );
+    }
+
+    if loses_inviter {
+        let update = NetworkUpdate {
+            permit: Some(key.permit(client.welcome().id).encode()),
+            ..NetworkUpdate::default()
+        };
+        client.update_network(&update).await?;
+        warn("this node's inviter is among them, so this node is now an inviter");
+    }
+    let peers = client.call(&NodePeers {}).await?;
+
+    // Earlier releases have left expulsions without a statement.
+    let stated = machines.iter().filter(|machine| machine.in_roster);
+    let stated: BTreeSet<_> = stated
+        .flat_map(|machine| parse_node(&machine.peer))
+        .collect();
+    let unstated: Vec<_> = all
+        .iter()
+        .filter(|node| has_roster && !stated.contains(node))
+        .collect();
+    let charter = sign_charter(client, key, targets).await?;
+    for nodes in unstated.chunks(STATEMENTS_PER_CALL) {
+        let mut amend = NetworkAmend::default();
+        nodes
+            .iter()
+            .for_each(|&&node| amend.push(key.expulsion(node).encode()));
+        client.amend_network(&amend).await?;
+    }
+    merge_conflicts(client, key).await?;
+
+    if targets.iter().any(|node| !charter.contains(node)) {
+        warn(&format!(
+            "members of older versions learn only the first {REVOKED_MAX} expulsions, and still admit the others; upgrade them"
+        ));
+    }
+    if peers
+        .iter()
+        .flat_map(|peer| parse_node(&peer.peer))
+        .all(|node| targets.contains(&node))
+    {
+        warn("no other member is connected; members learn of this when they reach this node");
+    }
+    Ok(())
+}
+
+/// The expelled nodes and `more`, without repeats. Those in the charter come first, and stay there.
+fn expelled(machines: &[MachineLine], more: &[NodeId]) -> Vec<NodeId> {
+    let mut earlier: Vec<_> = machines
+        .iter()
+        .filter(|machine| machine.state == "expelled")
+        .collect();
+    earlier.sort_by_key(|machine| !machine.in_charter);
+    let earlier = earlier.iter().flat_map(|machine| parse_node(&machine.peer));
+
+    let mut seen = BTreeSet::new();
+    earlier
+        .chain(more.iter().copied())
+        .filter(|&node| seen.insert(node))
+        .collect()
+}
+
+/// Gives the node a charter with as many expelled nodes as fit. Returns them.
+async fn sign_charter(
+    client: &Client,
+    key: &NetworkKey,
+    more: &[NodeId],
+) -> Result<BTreeSet<NodeId>, Failure> {
+    let view = client.network().await?;
+    let machines = machines_of(client, &view, false).await?.machines;
+    let listed: BTreeSet<_> = expelled(&machines, more)
+        .into_iter()
+        .take(REVOKED_MAX)
+        .collect();
+
+    // With the time as version, simultaneous charters do not share one.
+    let now_us = u64::try_from(since_1970().as_micros()).unwrap_or_default();
+    let version = now_us.max(view.version.saturating_add(1));
+    let update = NetworkUpdate {
+        charter: Some(
+            key.charter(version, listed.clone())
+                .expect("the list is within the limit"),
+        ),
+        ..NetworkUpdate::default()
+    };
+    client.update_network(&update).await?;
+    Ok(listed)
+}
+
+/// Signs again while the charter of a simultaneous `expel` displaces an expulsion.
+async fn merge_conflicts(client: &Client, key: &NetworkKey) -> Result<(), Failure> {
+    for _ in 0..MERGES_MAX {
+        tokio::time::sleep(SPREAD_TIME).await;
+        if client.network().await?.unlisted.is_none() {
+            return Ok(());
+        }
+        sign_charter(client, key, &[]).await?;
+    }
+    let message = "other expulsions keep conflicting with this one";
+    Err(Failure::failed(message).help("repeat the command"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(number: u8) -> String {
+        PeerName(NodeId([number; 32])).to_string()
+    }
+
+    fn machine(number: u8, state: &str, inviters: &[u8]) -> MachineLine {
+        let mut line = MachineLine::default();
+        (line.peer, line.state) = (id(number), state.to_owned());
+        line.inviters = inviters.iter().copied().map(id).collect();
+        line
+    }
+
+    #[test]
+    fn locks_out_only_members_without_another_inviter() {
+        let machines = [
+            machine(1, "member", &[1]),
+            machine(2, "member", &[1]),
+            machine(3, "member", &[1]),
+            machine(4, "member", &[1, 5]),
+            machine(6, "left", &[1]),
+        ];
+        assert_eq!(locked_out(&machines, &[id(1)], &id(2)), [&machines[2]]);
+    }
+
+    #[test]
+    fn charter_keeps_its_nodes_ahead_of_later_ones() {
+        let mut listed = machine(2, "expelled", &[]);
+        listed.in_charter = true;
+        let machines = [
+            machine(1, "expelled", &[]),
+            listed,
+            machine(3, "member", &[3]),
+        ];
+
+        let all = expelled(&machines, &[NodeId([4; 32]), NodeId([2; 32])]);
+        assert_eq!(all, [2, 1, 4].map(|number| NodeId([number; 32])));
+    }
+}
