@@ -125,12 +125,8 @@ pub(crate) async fn run(
         let overlays = drain(&handle, &server, &mut files.anchors, limit);
         let ((), _) = tokio::join!(overlays, components);
         files.uplink.save(&handle).await;
-        tokio::join!(
-            specs.flush(&handle),
-            files.close(),
-            limiter.close(),
-            entrance.close()
-        );
+        entrance.close().await;
+        tokio::join!(specs.flush(&handle), files.close(), limiter.close());
     };
     until_second_signal(drained, &mut signals).await;
     service.tunnels().close().await;

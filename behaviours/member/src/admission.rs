@@ -10,11 +10,10 @@ use opus_core::{Limits, Malformed, NodeId, codec};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use self::doubt::Doubt;
 use crate::{
     charter::ClosedNetwork,
     guests::{GuestList, Invitation, InviteError, Ticket},
-    roster::Roster,
+    roster::SignedRoster,
     statement::{Claim, ClaimKind, SelfDescription, Statement, StatementKey},
     wire::{Hello, HelloReply, Refusal},
 };
@@ -59,7 +58,7 @@ pub struct Admission {
     stored: StoredAdmission,
     /// Counts the changes of `stored`.
     revision: u64,
-    pub(crate) roster: Roster,
+    pub(crate) roster: SignedRoster,
     /// The certificates of peers that the roster lacked when they connected.
     met: BTreeMap<NodeId, Proof>,
     description: Option<SelfDescription>,
@@ -78,6 +77,16 @@ struct StoredAdmission {
     guests: GuestList,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     doubt: Option<Doubt>,
+}
+
+/// What a node knew when it was restored, or set up in the place of a server.
+#[derive(Debug, Serialize, Deserialize)]
+struct Doubt {
+    since_s: u64,
+    /// The ids of the codes that were open then.
+    codes: BTreeSet<String>,
+    /// The number of guests then. Later ones know no more than this node.
+    guests: usize,
 }
 
 impl Admission {
@@ -101,7 +110,7 @@ impl Admission {
             listed: BTreeSet::new(),
             stored: StoredAdmission::default(),
             revision: 0,
-            roster: Roster::new(),
+            roster: SignedRoster::new(),
             met: BTreeMap::new(),
             description: None,
             profiles: 0,

@@ -8,8 +8,6 @@ use opus_apps::{
 };
 use opus_core::NodeId;
 
-use crate::statement::{Claim, Statement};
-
 const CHARTER_NAME: &str = "opus-charter";
 
 /// The identity of a closed network.
@@ -24,8 +22,8 @@ pub struct ClosedNetwork {
 /// The secret network key.
 #[derive(Clone)]
 pub struct NetworkKey {
-    network: ClosedNetwork,
-    secret: [u8; 32],
+    pub(crate) network: ClosedNetwork,
+    pub(crate) secret: [u8; 32],
 }
 
 impl ClosedNetwork {
@@ -86,25 +84,6 @@ impl NetworkKey {
             until_s: None,
         };
         Permit::sign(claim, CHARTER_NAME, &self.network.name, &self.secret)
-    }
-
-    /// Signs the statement that expels `node` for good.
-    pub fn expulsion(&self, node: NodeId) -> Statement {
-        self.sign(node, Claim::Expelled)
-    }
-
-    /// Signs a name from [`crate::names::name_from`]. The one with the latest `at_s` applies.
-    pub fn rename(&self, node: NodeId, name: String, at_s: u64) -> Statement {
-        self.sign(node, Claim::Renamed(name, at_s))
-    }
-
-    /// Signs the statement that takes `node` off the list, and frees its name.
-    pub fn forget(&self, node: NodeId, at_s: u64) -> Statement {
-        self.sign(node, Claim::Forgotten(at_s))
-    }
-
-    fn sign(&self, node: NodeId, claim: Claim) -> Statement {
-        Statement::sign(&self.network, &self.secret, node, claim)
     }
 }
 

@@ -6,7 +6,7 @@ use opus_core::NodeId;
 
 use crate::{
     names,
-    roster::Roster,
+    roster::SignedRoster,
     statement::{Claim, ClaimKind, SelfDescription, Statement, StatementKey},
 };
 
@@ -50,7 +50,7 @@ impl MachineRecord {
 }
 
 /// Returns all admitted or `expelled` nodes, by their ids.
-pub(crate) fn list(roster: &Roster, expelled: &BTreeSet<NodeId>) -> Vec<MachineRecord> {
+pub(crate) fn list(roster: &SignedRoster, expelled: &BTreeSet<NodeId>) -> Vec<MachineRecord> {
     let nodes: BTreeSet<_> = roster
         .nodes()
         .into_iter()
@@ -76,7 +76,11 @@ pub(crate) fn list(roster: &Roster, expelled: &BTreeSet<NodeId>) -> Vec<MachineR
 }
 
 /// Like [`list`] for one node, but without comparing names.
-pub(crate) fn record(roster: &Roster, expelled: &BTreeSet<NodeId>, node: NodeId) -> MachineRecord {
+pub(crate) fn record(
+    roster: &SignedRoster,
+    expelled: &BTreeSet<NodeId>,
+    node: NodeId,
+) -> MachineRecord {
     let time_of = |kind| {
         roster
             .get(StatementKey::plain(node, kind))
@@ -127,7 +131,7 @@ const fn has_code(statement: &Statement) -> bool {
     matches!(statement.claim, Claim::Invited { code: Some(_), .. })
 }
 
-fn description_of(roster: &Roster, node: NodeId) -> Option<SelfDescription> {
+fn description_of(roster: &SignedRoster, node: NodeId) -> Option<SelfDescription> {
     let statement = roster.get(StatementKey::plain(node, ClaimKind::Profile))?;
     let Claim::Profile(description, _) = &statement.claim else {
         return None;
@@ -136,7 +140,7 @@ fn description_of(roster: &Roster, node: NodeId) -> Option<SelfDescription> {
 }
 
 /// Released nodes do not `adopt_renewals`, so only a code gives them another certificate.
-fn inviters_of(roster: &Roster, node: NodeId, adopts_renewals: bool) -> BTreeSet<NodeId> {
+fn inviters_of(roster: &SignedRoster, node: NodeId, adopts_renewals: bool) -> BTreeSet<NodeId> {
     let mut inviters = BTreeSet::new();
     for statement in roster.about(node) {
         if let Claim::Inviter(_) = statement.claim {
@@ -157,7 +161,7 @@ fn inviters_of(roster: &Roster, node: NodeId, adopts_renewals: bool) -> BTreeSet
 
 /// The key's name goes before those of inviters, and that of an expelled inviter comes last.
 fn name_of(
-    roster: &Roster,
+    roster: &SignedRoster,
     expelled: &BTreeSet<NodeId>,
     node: NodeId,
     forgotten_s: Option<u64>,

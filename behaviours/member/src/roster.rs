@@ -32,7 +32,7 @@ pub enum StatementError {
 }
 
 #[derive(Debug)]
-pub(crate) struct Roster {
+pub(crate) struct SignedRoster {
     entries: BTreeMap<StatementKey, RosterEntry>,
     /// The key of each entry, by its serial.
     order: BTreeMap<u64, StatementKey>,
@@ -62,7 +62,7 @@ struct StoredRoster {
     contacts: Vec<(NodeId, u64)>,
 }
 
-impl Roster {
+impl SignedRoster {
     /// Bounds on the result of [`Self::encode`].
     pub(crate) const LIMITS: Limits = Limits {
         bytes: (KINDS + 1) * KIND_MAX * Statement::LIMITS.bytes,
@@ -270,8 +270,8 @@ mod tests {
         Statement::unsigned(NODE, claim)
     }
 
-    fn of(statements: impl IntoIterator<Item = Statement>) -> Roster {
-        let mut roster = Roster::new();
+    fn of(statements: impl IntoIterator<Item = Statement>) -> SignedRoster {
+        let mut roster = SignedRoster::new();
         for statement in statements {
             roster.insert(statement, None).unwrap();
         }
@@ -295,7 +295,7 @@ mod tests {
         let seen = Statement::unsigned(NODE, Claim::Seen(5));
         let roster = of([invited("a", 1), seen.clone(), invited("b", 2)]);
 
-        let restored = Roster::decode(&roster.encode()).unwrap();
+        let restored = SignedRoster::decode(&roster.encode()).unwrap();
         let order: Vec<_> = restored
             .after(0)
             .map(|entry| entry.statement.clone())

@@ -6,7 +6,10 @@ use opus_core::{Limits, Malformed, NodeId, codec};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
 
-use crate::{charter::ClosedNetwork, names};
+use crate::{
+    charter::{ClosedNetwork, NetworkKey},
+    names,
+};
 
 const DOMAIN: &[u8] = b"opus/roster/1";
 const VERSION_BYTES_MAX: usize = 32;
@@ -244,6 +247,27 @@ impl StatementKey {
     }
 }
 
+impl NetworkKey {
+    /// Signs the statement that expels `node` for good.
+    pub fn expulsion(&self, node: NodeId) -> Statement {
+        self.state(node, Claim::Expelled)
+    }
+
+    /// Signs a name from [`crate::names::name_from`]. The one with the latest `at_s` applies.
+    pub fn rename(&self, node: NodeId, name: String, at_s: u64) -> Statement {
+        self.state(node, Claim::Renamed(name, at_s))
+    }
+
+    /// Signs the statement that takes `node` off the list, and frees its name.
+    pub fn forget(&self, node: NodeId, at_s: u64) -> Statement {
+        self.state(node, Claim::Forgotten(at_s))
+    }
+
+    fn state(&self, node: NodeId, claim: Claim) -> Statement {
+        Statement::sign(&self.network, &self.secret, node, claim)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -263,7 +287,7 @@ mod tests {
         };
         let other_claim = Statement {
             claim: Claim::Expelled,
-            ..statement.clone()
+            ..statement
         };
         for forged in [
             other_node,

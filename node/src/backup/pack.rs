@@ -29,7 +29,7 @@ const TRANSIENT: [&str; 8] = [
 ];
 /// Larger files in the configuration directory are no settings or keys.
 pub(super) const SETTING_BYTES_MAX: u64 = 1 << 20;
-/// A file is briefly absent while the node replaces it, so a second walk adds what the first missed.
+/// A file is briefly absent while the node replaces it, so a second walk follows the first.
 const WALKS: usize = 2;
 
 /// Writes the node of `header` to `file`, which only its owner can read. An earlier backup there
@@ -120,10 +120,8 @@ impl<W: Write> BackupPacker<'_, W> {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 entry => entry.map_err(failed("read", dir))?,
             };
-            let name = entry
-                .path()
-                .strip_prefix(dir)
-                .expect("the walk began there");
+            let name = entry.path().strip_prefix(dir).map_err(io::Error::other);
+            let name = name.map_err(failed("read", dir))?;
             if entry.file_type().is_file() || entry.depth() == 1 && entry.path().is_file() {
                 self.add(&format!("data/{}", name.display()), entry.path())?;
             }

@@ -223,7 +223,7 @@ impl VerifiedBackup {
         moves.extend(old.home.clone().zip(places.home.clone()));
         moves.sort_by_key(|(old, _)| std::cmp::Reverse(old.as_os_str().len()));
 
-        let text = opus_text::decode(&bytes).to_string();
+        let text = opus_text::decode(&bytes);
         let rewritten = move_paths(&text, &moves);
         if rewritten == text {
             bytes

@@ -75,7 +75,7 @@ pub(super) fn create(global: &Global, args: &CreateArgs) -> Result<Exit, Failure
         join::store(&settings, &dir, &sources)?;
         if was_invited {
             note(
-                "the earlier invitation no longer applies, including its key and its proposed limits",
+                "the earlier invitation no longer applies, nor do its key and its proposed limits",
             );
         }
         note(CLOSED);

@@ -153,8 +153,9 @@ fn announce(locked_out: &[&MachineLine], args: &ExpelArgs) -> Result<(), Failure
 
     let names: Vec<_> = locked_out.iter().map(|machine| mention(machine)).collect();
     warn(&format!(
-        "this also locks out {}, which then need new codes: {}\n\
-         to keep them: opus-node members confirm PEER..",
+        "this also locks out {}: {}\n\
+         they return only with new codes; to keep them, first run: \
+         opus-node members confirm PEER..",
         count(names.len() as u64, "member"),
         names.join(", ")
     ));
@@ -209,16 +210,17 @@ async fn apply(
     let charter = sign_charter(client, key, targets).await?;
     for nodes in unstated.chunks(STATEMENTS_PER_CALL) {
         let mut amend = NetworkAmend::default();
-        nodes
-            .iter()
-            .for_each(|&&node| amend.push(key.expulsion(node).encode()));
+        for &&node in nodes {
+            amend.push(key.expulsion(node).encode());
+        }
         client.amend_network(&amend).await?;
     }
     merge_conflicts(client, key).await?;
 
     if targets.iter().any(|node| !charter.contains(node)) {
         warn(&format!(
-            "members of older versions learn only the first {REVOKED_MAX} expulsions, and still admit the others; upgrade them"
+            "members of older versions learn only the first {REVOKED_MAX} expulsions, \
+             and still admit the others; upgrade them"
         ));
     }
     if peers

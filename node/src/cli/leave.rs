@@ -77,13 +77,9 @@ pub(super) fn leave(global: &Global, output: &mut Output) -> Result<Exit, Failur
     let moved = set_aside(config_dir, ".left")?;
 
     if is_closed && !farewell.is_heard {
-        warn(
-            "no member was told, so this machine stays on their list: opus-node members forget NAME",
-        );
+        warn("no member was told, so this machine stays listed: opus-node members forget NAME");
     }
-    note(
-        "the identity and your keys stay; `opus-node join CODE` brings the node back with its state",
-    );
+    note("the identity and your keys stay; `opus-node join CODE` brings the node back as it was");
     let document = json!({"network": network, "told": farewell.is_heard, "moved": moved});
     output.done(&document, |to| writeln!(to, "left the network {network}"))
 }
@@ -126,9 +122,7 @@ async fn say_farewell(global: &Global, is_closed: bool) -> Result<Farewell, Fail
         .await
         .is_ok_and(|relay| relay.members > 0 && relay.other_relays == 0)
     {
-        warn(
-            "this was the only public node, so the homes cannot reach each other until another one joins",
-        );
+        warn("this was the only public node, so the homes are cut off until another one joins");
     }
 
     Ok(Farewell {

@@ -55,7 +55,7 @@ enum MembersCommand {
         #[command(flatten)]
         key: NetworkKeyArg,
     },
-    /// Take machines off the list, and free their names. Unlike `expel`, this does not keep them out
+    /// Take machines off the list, and free their names. Unlike `expel`, this lets them return
     Forget {
         /// Their names or peer ids
         #[arg(required = true, value_name = "PEER")]
@@ -185,16 +185,15 @@ async fn list(client: &Client, output: &mut Output) -> Result<Exit, Failure> {
     })?;
 
     if !client.has_feature(MACHINES_FEATURE) {
-        note(
-            "the running node is older than this command, and knows only the nodes that it has admitted",
-        );
+        note("the running node is older than this command, and lists only its own guests");
     }
     if machines.iter().any(|machine| machine.name_shared) {
         warn("an ambiguous name selects no machine; try: opus-node members rename PEER NAME");
     }
     if in_doubt {
         note(
-            "no earlier member has reached this node since it was restored or set up, so the list may be outdated, and codes from a backup admit no node",
+            "no earlier member has reached this node since it was restored or set up, so the \
+             list may be outdated, and codes from a backup admit no node",
         );
     }
     Ok(Exit::Done)
@@ -352,7 +351,8 @@ fn review(chosen: &[&MachineLine], me: &str, yes: bool) -> Result<(), Failure> {
 
 /// The refusal of a node that may not know earlier expulsions.
 pub(super) fn uninformed() -> Failure {
-    let message = "no earlier member has reached this node yet, so it may not know who is expelled; nothing has changed";
+    let message = "no earlier member has reached this node yet, so it may not know who is \
+                   expelled; nothing has changed";
     Failure::new(Exit::TimedOut, message).help("start a member, or run this at one with --key FILE")
 }
 

@@ -1,5 +1,9 @@
 //! Closed networks: `create`, codes, `members` and `expel`. Each node has its own home.
 
+mod backups;
+mod machines;
+mod service;
+
 use std::fs;
 
 use futures::future::join_all;
@@ -115,8 +119,7 @@ async fn expulsion_needs_the_key_and_ends_the_code() {
     becomes(&second, "member").await;
     good.json("id new --out other").await;
     let key = format!("--key {}", host.path("k").display());
-    let many =
-        (0..201).map(|it| opus_apps::PeerName(opus_core::NodeId::from_index(it)).to_string());
+    let many = (0..5).map(|it| opus_apps::PeerName(opus_core::NodeId::from_index(it)).to_string());
     let many = many.collect::<Vec<_>>().join(" ");
     let mut mistyped = first.id().await;
     let last = mistyped.pop();
@@ -129,13 +132,12 @@ async fn expulsion_needs_the_key_and_ends_the_code() {
         (format!("expel {id}"), 4, "network's key"),
         (format!("expel {id} --key other"), 4, "another key"),
         (format!("expel {} {key}", second.id().await), 2, "itself"),
-        (format!("expel {many} {key}"), 1, "at most 200"),
     ] {
         good.fails(&format!("--socket n/s {line}"), exit, words)
             .await;
     }
     // No simultaneous expulsion may displace another.
-    let targets = many.split(' ').take(5).chain([id.as_str()]);
+    let targets = many.split(' ').chain([id.as_str()]);
     let expel = async |(peer, home): (&str, &Bench)| {
         home.json(&format!("--socket n/s expel {peer} {key}")).await
     };

@@ -99,7 +99,7 @@ async fn run_site_lifecycle(bootstrap: Option<Release>) {
     assert_eq!([&deployed["files"], &deployed["holders"]], [2, 1]);
     assert_has(&bench.text("--socket old/s app list").await, "site.");
     assert_has(
-        &bench.text("--socket b/s status").await,
+        &bench.text("--socket b/s status --all").await,
         deployed["app"].as_str().unwrap(),
     );
 

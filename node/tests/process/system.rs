@@ -119,7 +119,8 @@ async fn groups_of_a_system_service_have_their_roles() {
     })
     .await;
     let cases = [
-        ("4242", "ping laptop", 1),
+        ("4242", "ping laptop", 0),
+        ("4242", "members", 4),
         ("4243", "ping laptop", 0),
         ("4250", "status", 4),
         ("4242", "status", 0),

@@ -11,7 +11,8 @@ use super::{
 };
 
 /// The README's lines that build or install. The scripts in `tools/xtask/dist` run the first two.
-const BUILD_LINES: [&str; 3] = [
+const BUILD_LINES: [&str; 4] = [
+    "sudo install ~/.cargo/bin/opus-* /usr/local/bin",
     "cargo install --locked --git \"file://$PWD\" opus-node opus-apphost opus-live",
     "cargo run --profile demo --bin opus-demo",
     "cargo test",

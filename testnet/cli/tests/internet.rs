@@ -257,6 +257,42 @@ fn node_with_a_clock_ahead_gets_a_reservation() {
     passes_beside_others("clock-ahead");
 }
 
+#[test]
+#[ignore = "needs routers; only waits"]
+fn guide_expels_a_stolen_laptop() {
+    passes_beside_others("expel-laptop");
+}
+
+#[test]
+#[ignore = "needs routers; only waits"]
+fn guide_restores_a_member() {
+    passes_beside_others("restore-member");
+}
+
+#[test]
+#[ignore = "needs routers; only waits"]
+fn guide_replaces_a_dead_server() {
+    passes_beside_others("replace-server");
+}
+
+#[test]
+#[ignore = "needs routers; only waits"]
+fn guide_moves_a_server() {
+    passes_beside_others("move-server");
+}
+
+#[test]
+#[ignore = "needs routers, releases; only waits"]
+fn guide_upgrades_without_a_lost_line() {
+    passes_beside_others("upgrade");
+}
+
+#[test]
+#[ignore = "needs routers, curl, openssl; only waits"]
+fn guide_joins_through_port_443() {
+    passes_beside_others("port-443");
+}
+
 /// Processes that have `text` in their command line.
 fn processes(text: &str) -> usize {
     let processes = fs::read_dir("/proc").unwrap();

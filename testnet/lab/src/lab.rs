@@ -214,11 +214,15 @@ impl Lab {
             inviter: self.id(0),
             secret: closed.secret,
         };
-        let admission = Admission::new(
+        let mut admission = Admission::new(
             closed.network.clone(),
             self.nodes[node].secret,
             Some(ticket),
         );
+        admission.describe(opus_member::SelfDescription {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            ..opus_member::SelfDescription::default()
+        });
         let dir = StateDir::open(&closed.dir.join(node.to_string()))?;
         Ok(Some(Gatekeeper::open(&dir, admission)?.0))
     }

@@ -300,6 +300,11 @@ impl Bed {
         id.with_context(|| format!("{host}: no node runs"))
     }
 
+    /// The `opus-node` that is tested.
+    pub(crate) fn tested_program(&self) -> &Path {
+        &self.program
+    }
+
     /// Adds a result that is no time.
     pub(crate) fn note(&mut self, result: String) {
         self.notes.push(result);

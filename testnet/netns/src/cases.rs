@@ -18,6 +18,7 @@ mod lines;
 mod lossy;
 mod neighbour;
 mod network;
+mod operators;
 mod rates;
 mod reach;
 mod recovery;
@@ -241,6 +242,19 @@ cases! {
         "two rooms play and are recorded while a line shrinks, a relay dies and the venue is cut";
     "conference", 30, conference::full,
         "the same for 30 minutes";
+
+    "expel-laptop", 30, operators::expel_laptop,
+        "a stolen laptop is expelled by name while it is off, and its successor gets the name";
+    "restore-member", 30, operators::restore_member,
+        "a member returns from a backup in another home, with its name, limits, site and keys";
+    "replace-server", 30, operators::replace_server,
+        "the network's key replaces a dead server, whose expulsion then locks out no member";
+    "move-server", 30, operators::move_server,
+        "members follow their server's DNS name; until then, both sides say what is missing";
+    "upgrade", 60, operators::upgrade::node_by_node,
+        "a network of `9f07bb16` is upgraded node by node, and its feed loses no line";
+    "port-443", 30, operators::port_443,
+        "a home that may use only port 443 joins through the server's gateway";
 
     "town-small", 60, town::small,
         "a server and 20 homes with default settings count each other, get a feed, reach a share";

@@ -24,6 +24,8 @@ pub enum Fault {
     NoUdp,
     /// TCP is blocked.
     NoTcp,
+    /// Only packets to and from this port pass.
+    OnlyPort(u16),
     /// The site has IPv6 addresses, but no IPv6 packet passes.
     NoV6,
     /// Largest packet, bytes. ICMP reports the size to senders of larger packets.
@@ -50,6 +52,7 @@ impl Internet {
             ),
             Fault::NoUdp => "meta l4proto udp drop".to_owned(),
             Fault::NoTcp => "meta l4proto tcp drop".to_owned(),
+            Fault::OnlyPort(port) => format!("th sport != {port} th dport != {port} drop"),
             Fault::NoV6 => "meta nfproto ipv6 drop".to_owned(),
             Fault::Mtu(bytes) => return found.set_mtu(site, bytes),
             Fault::SilentMtu(bytes) => {

@@ -1,25 +1,13 @@
 //! A node that was restored, or that replaces a server, may have missed expulsions and uses of
 //! codes. It *doubts* its state until it has compared rosters with an earlier member.
 
-use std::collections::BTreeSet;
-
 use opus_core::NodeId;
-use serde::{Deserialize, Serialize};
 
-use super::Admission;
+use super::{Admission, Doubt};
 use crate::{statement::Claim, wire::Refusal};
 
 /// Members return within this time. Until then a new node with a doubted code waits, seconds.
 const PATIENCE_S: u64 = 60;
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Doubt {
-    since_s: u64,
-    /// The ids of the codes that were open then.
-    codes: BTreeSet<String>,
-    /// The number of guests then. Later ones know no more than this node.
-    guests: usize,
-}
 
 impl Admission {
     /// Suspends the open codes until an earlier member has connected.

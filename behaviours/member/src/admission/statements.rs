@@ -10,7 +10,7 @@ use crate::{
     guests::{Admitted, InviteError},
     machines::{self, MachineRecord, MachineState},
     names,
-    roster::{Roster, StatementError},
+    roster::{SignedRoster, StatementError},
     statement::{Claim, ClaimKind, SelfDescription, Statement, StatementKey},
 };
 
@@ -21,11 +21,11 @@ const PROFILES_MAX: u32 = 16;
 
 impl Admission {
     /// Bounds on the result of [`Self::encode_roster`].
-    pub const ROSTER_LIMITS: Limits = Roster::LIMITS;
+    pub const ROSTER_LIMITS: Limits = SignedRoster::LIMITS;
 
     /// Adopts the result of [`Self::encode_roster`]. Call it after [`Self::restore`].
     pub fn restore_roster(&mut self, bytes: &[u8]) -> Result<(), Malformed> {
-        self.roster = Roster::decode(bytes)?;
+        self.roster = SignedRoster::decode(bytes)?;
 
         // The two files are written one after the other.
         let keys: Vec<_> = self

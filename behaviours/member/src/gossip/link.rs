@@ -5,7 +5,7 @@ use std::time::Duration;
 use opus_core::{Bucket, NodeId, Time};
 
 use super::wire::{Body, PAGE_MAX};
-use crate::roster::{Roster, bucket_of};
+use crate::roster::{SignedRoster, bucket_of};
 
 /// A peer that has sent nothing after this time runs an earlier release, or a message was lost.
 pub(super) const GREETING_TIME: Duration = Duration::from_secs(5);
@@ -55,7 +55,7 @@ struct SentPage {
 }
 
 impl RosterLink {
-    pub(super) fn new(now: Time, roster: &Roster) -> Self {
+    pub(super) fn new(now: Time, roster: &SignedRoster) -> Self {
         Self {
             greeted_digest: roster.digest(),
             greeted_serial: roster.serial(),
@@ -75,7 +75,7 @@ impl RosterLink {
     }
 
     /// Returns the reply, unless the rosters are equal.
-    pub(super) fn on_digest(&mut self, digest: u64, roster: &Roster) -> Option<Body> {
+    pub(super) fn on_digest(&mut self, digest: u64, roster: &SignedRoster) -> Option<Body> {
         if digest != self.greeted_digest {
             return Some(summary(roster, false));
         }
@@ -88,7 +88,7 @@ impl RosterLink {
         None
     }
 
-    pub(super) fn on_summary(&mut self, buckets: &[u64], roster: &Roster) {
+    pub(super) fn on_summary(&mut self, buckets: &[u64], roster: &SignedRoster) {
         let pairs = buckets.iter().zip(roster.summary()).enumerate();
         let differing = pairs.map(|(index, (theirs, ours))| u64::from(theirs != ours) << index);
         let backlog = PageBacklog {
@@ -124,7 +124,12 @@ impl RosterLink {
     }
 
     /// Returns the next statements that `peer` may lack, unless it has yet to acknowledge a page.
-    pub(super) fn next_page(&mut self, now: Time, peer: NodeId, roster: &Roster) -> Option<Body> {
+    pub(super) fn next_page(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        roster: &SignedRoster,
+    ) -> Option<Body> {
         if !self.has_news(roster.serial()) || !self.pages.take(now) {
             return None;
         }
@@ -184,7 +189,7 @@ impl RosterLink {
     }
 
     /// Returns a message that starts the comparison again, unless it has taken place.
-    pub(super) fn repeated_greeting(&self, roster: &Roster) -> Option<Body> {
+    pub(super) fn repeated_greeting(&self, roster: &SignedRoster) -> Option<Body> {
         self.transfer.is_none().then(|| summary(roster, true))
     }
 
@@ -217,7 +222,7 @@ impl RosterLink {
     }
 }
 
-pub(super) fn summary(roster: &Roster, wants_reply: bool) -> Body {
+pub(super) fn summary(roster: &SignedRoster, wants_reply: bool) -> Body {
     Body::Summary {
         buckets: roster.summary().to_vec(),
         wants_reply,

@@ -179,7 +179,7 @@ impl TestNet {
     fn expel(&mut self, at: usize, index: u32) {
         let expulsion = key().expulsion(NodeId::from_index(index));
         self.with(at, |admission| {
-            admission.accept(0, expulsion, None).unwrap()
+            admission.accept(0, expulsion, None).unwrap();
         });
         self.input(at, Input::Command(RosterCommand::Spread));
     }

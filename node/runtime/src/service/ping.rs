@@ -11,7 +11,7 @@ use opus_ipc::message::{
     Code, Fault, Role, Via,
     survey::{NodePing, Pinged},
 };
-use opus_member::names::ID_LETTERS_MIN;
+use opus_member::names::{ID_LETTERS_MIN, ID_PREFIX};
 use opus_swarm::streams::DIRECT_WAIT;
 use opus_tunnel::{Carrier, PathAction};
 use tokio::time::{sleep, timeout};
@@ -30,7 +30,13 @@ const SAMPLE_TIMEOUT: Duration = Duration::from_secs(4);
 pub(super) async fn ping(ctx: &ServiceCtx, role: Role, params: NodePing) -> Result<Pinged, Fault> {
     let handle = &ctx.handle;
     network::require_not_expelled(handle)?;
-    let node = machines::select(ctx, role, &params.peer, ID_LETTERS_MIN).await?;
+    // A ping does no harm, so any start of an id will do.
+    let letters_min = if params.peer.contains(ID_PREFIX) {
+        0
+    } else {
+        ID_LETTERS_MIN
+    };
+    let node = machines::select(ctx, role, &params.peer, letters_min).await?;
     let peer = PeerName(node).to_string();
     if node == handle.me() {
         let msg = format!("{peer} is this node; name another one");

@@ -59,7 +59,8 @@ pub(super) fn run(installer: &Installer, sources: &Sources) -> Result<(), Failur
     }
 
     note(&format!(
-        "the service continues the node {}, without the flags of its command line; its old files are in {}",
+        "the service continues the node {}, without the flags of its command line; its old \
+         files are in {}",
         header.peer,
         aside.display()
     ));

@@ -56,6 +56,12 @@ pub(super) async fn updated(page: &mut Chromium) {
     page.until(&format!("{uptime} != {before}")).await;
 }
 
+/// Opens the sections with details, as a reader can.
+pub(super) async fn unfold(page: &mut Chromium) {
+    page.eval("document.querySelectorAll('.folded > details').forEach((part) => part.open = true)")
+        .await;
+}
+
 /// The field of `status --json` that the id of a `data` element names.
 fn field(status: &Value, id: &str) -> Option<f64> {
     let Some(rest) = id.strip_prefix("apps.") else {
@@ -147,6 +153,7 @@ pub(super) async fn assert_fits(page: &mut Chromium, width: u32) {
 }
 
 async fn assert_screen_reader_gets_the_structure(page: &mut Chromium) {
+    unfold(page).await;
     for width in [1_000, 320] {
         assert_fits(page, width).await;
         let tree = page.accessibility().await;
@@ -154,10 +161,12 @@ async fn assert_screen_reader_gets_the_structure(page: &mut Chromium) {
             let nodes = tree.iter().filter(|node| node.role == role);
             nodes.map(|node| node.name.as_str()).collect::<Vec<_>>()
         };
-        for landmark in ["banner", "navigation", "main", "contentinfo"] {
+        for landmark in ["banner", "main", "contentinfo"] {
             assert_eq!(names(landmark).len(), 1, "{landmark}");
         }
         let sections = [
+            "Machines",
+            "Running",
             "Network",
             "Trees and replicas",
             "Traffic in the last hour",
@@ -169,7 +178,7 @@ async fn assert_screen_reader_gets_the_structure(page: &mut Chromium) {
         assert_eq!(names("region"), sections);
         assert!(sections.iter().all(|it| names("heading").contains(it)));
         assert_eq!(names("table")[0], "Peers");
-        assert!(names("table").ends_with(&sections[3..5]));
+        assert!(names("table").ends_with(&sections[5..7]));
         assert!(names("columnheader").contains(&"Carried for others"));
         let rows = names("rowheader");
         let rows = &rows[rows.len() - 6..];
@@ -203,17 +212,24 @@ async fn keyboard_reaches_everything_and_updates_keep_the_place() {
         stops.push(page.focused().await);
         let outline = page.eval("getComputedStyle(document.activeElement).outlineStyle");
         assert_eq!(outline.await, "solid", "{stops:?}");
+        if page
+            .eval("document.activeElement.matches('.folded > details > summary')")
+            .await
+            == true
+        {
+            page.press("Enter").await;
+        }
     }
-    assert_eq!(
-        stops[6..9],
-        [
-            "link Health",
-            "button Pause updates",
-            "button Copy this node's id"
-        ]
+    assert_eq!(stops[0], "button Pause updates");
+    assert!(
+        stops[1].ends_with(" Network") && stops[15].ends_with(" Health"),
+        "{stops:?}"
     );
-    let is_copy = |stop: &String| stop.starts_with("button Copy command: ");
-    assert!(stops[9..16].iter().all(is_copy), "{stops:?}");
+    assert_eq!(stops[2], "button Copy this node's id");
+    let copies = stops
+        .iter()
+        .filter(|stop| stop.starts_with("button Copy command: "));
+    assert_eq!(copies.count(), 7, "{stops:?}");
     assert!(stops[16].ends_with(" checks passed"), "{stops:?}");
     assert_eq!(stops[17], "link Prometheus metrics");
 
@@ -248,14 +264,11 @@ async fn keyboard_reaches_everything_and_updates_keep_the_place() {
     assert_quiet(&page);
 }
 
-/// Follows the link to the commands, copies the first, and runs it.
+/// Copies the first command that lends less, and runs it.
 async fn copy_and_run_a_command(bench: &Bench, page: &mut Chromium) {
     let clipboard = json!({"permissions": ["clipboardReadWrite", "clipboardSanitizedWrite"]});
     page.call("Browser.grantPermissions", clipboard).await;
-    page.eval("document.querySelector('[href=\"#lend\"]').focus()")
-        .await;
-    page.press("Enter").await;
-    page.until("document.activeElement.id == 'lend'").await;
+    page.eval("lend.parentNode.focus()").await;
     page.press("Tab").await;
     page.press("Enter").await;
     page.until("spoken.textContent.startsWith('Copied')").await;
@@ -282,6 +295,7 @@ async fn findings_are_legible_text_without_addresses() {
     })
     .await;
     let mut page = Chromium::open(&bench, URL).await;
+    unfold(&mut page).await;
     updated(&mut page).await;
     let text = page.eval("document.body.innerText").await;
     let text = text.as_str().unwrap();

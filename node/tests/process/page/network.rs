@@ -12,7 +12,9 @@ use tokio::{
     net::TcpListener,
 };
 
-use super::browser::{CONTRAST_MIN, URL, assert_fits, assert_quiet, enter_with_browser, updated};
+use super::browser::{
+    CONTRAST_MIN, URL, assert_fits, assert_quiet, enter_with_browser, unfold, updated,
+};
 use crate::bench::{Bench, Chromium, Node, Release, Running, TCP, ask, assert_has, until};
 
 const SHOWN_PARENTS: &str = "Object.fromEntries([...document.querySelectorAll('.tree tbody tr')]
@@ -186,32 +188,35 @@ async fn members_have_labels_and_no_addresses_or_codes() {
     let _first = start(&host, "create").await;
     let label = "<img/src=x>@10.1.2.3";
     let invitation = host
-        .json(&format!("--socket n/s invite --uses 2 --label {label}"))
+        .json(&format!("--socket n/s invite --label {label}"))
         .await;
-    let [code, code_id] = ["code", "id"].map(|it| invitation[it].as_str().unwrap());
+    let open = host.json("--socket n/s invite").await;
+    let [code, code_id] = [&invitation["code"], &open["id"]].map(|text| text.as_str().unwrap());
     let second = start(&guest, &format!("join {code}")).await;
     let _server = TcpListener::bind("127.0.0.1:8080").await.unwrap();
     let _share = Running::ready(&guest, "n", "share 8080 --name web").await;
     let mut page = Chromium::open(&host, URL).await;
     let id = second.id().await;
-    for table in ["peers", "members", "replicas"] {
+    unfold(&mut page).await;
+    for (table, rest) in [("members", "onlinedirect"), ("replicas", "direct")] {
         let row = format!("document.querySelector('.{table} [data-node=\"{id}\"]')?.textContent");
         page.until(&format!(
-            "{row}.startsWith('<img/src=x>@[address] {}direct')",
+            "{row}.startsWith('<img/src=x>@[address] {}{rest}')",
             &id[8..14]
         ))
         .await;
     }
     host.text("--socket n/s gateway add web http://127.0.0.1:8081")
         .await;
-    page.until("health.parentNode.textContent.includes('gateway web')")
+    page.until("running.parentNode.querySelector('a')?.href == 'http://127.0.0.1:8081/'")
         .await;
     assert_fits(&mut page, 320).await;
     let html = page.eval("document.documentElement.outerHTML").await;
+    let html = html.as_str().unwrap().replace("http://127.0.0.1:8081", "");
     for hidden in [
         "127.0.0.", "10.1.2.3", "/ip4", ":8080", "<img", code, code_id,
     ] {
-        assert!(!html.as_str().unwrap().contains(hidden), "{hidden}");
+        assert!(!html.contains(hidden), "{hidden}");
     }
     assert_eq!(
         host.json(&format!("--socket n/s ping {label}")).await["peer"],
@@ -220,7 +225,69 @@ async fn members_have_labels_and_no_addresses_or_codes() {
     host.json(&format!("--socket n/s expel {id}")).await;
     host.fails(&format!("--socket n/s ping {label}"), 4, "is expelled")
         .await;
-    page.until("members.textContent.includes('expelled')").await;
+    page.until("machines.parentNode.textContent.includes('expelled')")
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces, chromium"]
+async fn three_machines_and_four_applications_fit_one_screen() {
+    if !enter_with_browser().await {
+        return;
+    }
+    let [server, laptop, nas] = [Bench::new(), Bench::new(), Bench::new()];
+    let start = |home: &Bench, words: &str| {
+        let line = format!("{words} --socket n/s --data-dir n/d --listen {TCP}");
+        Node::new(home.command(&line), home.path("n")).started()
+    };
+    let mut nodes = vec![start(&server, "create").await];
+    for (home, label) in [(&laptop, "laptop"), (&nas, "nas")] {
+        let code = server
+            .text(&format!("--socket n/s invite --label {label}"))
+            .await;
+        nodes.push(start(home, &format!("join {code}")).await);
+    }
+
+    let _server = TcpListener::bind("127.0.0.1:8080").await.unwrap();
+    let _web = Running::ready(&laptop, "n", "share 8080 --name web").await;
+    let _files = Running::ready(&nas, "n", "share 8080 --name files").await;
+    server.replace("www/index.html", "hello");
+    server
+        .text("--socket n/s deploy www --name blog --copies 0")
+        .await;
+    server
+        .text("--socket n/s gateway add blog http://localhost:8081")
+        .await;
+    server.deploy_film("n").await;
+    let _source = nodes[0].attach("film", As::Source).await;
+
+    let answers = [
+        "3 of 3 online",
+        "served by laptop",
+        "served by nas",
+        "held by this node",
+        "sent by this node",
+        "http://localhost:8081",
+    ];
+    until("the answers in `status`", async || {
+        let status = server.text("--socket n/s status").await;
+        assert!(status.lines().count() <= 24, "{status}");
+        answers.iter().all(|words| status.contains(words))
+    })
+    .await;
+
+    let mut page = Chromium::open(&server, URL).await;
+    page.until(&format!(
+        "{answers:?}.every((words) => document.body.innerText.includes(words))"
+    ))
+    .await;
+    for width in [320, 1_280] {
+        assert_fits(&mut page, width).await;
+    }
+    let bottom = page
+        .eval("running.parentNode.getBoundingClientRect().bottom")
+        .await;
+    assert!(bottom.as_f64() < Some(650.0), "{bottom}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -274,6 +341,7 @@ async fn five_hundred_nodes_stay_short_and_keep_the_place() {
     ));
     let bench = Bench::new();
     let mut page = Chromium::open(&bench, URL).await;
+    unfold(&mut page).await;
     assert!(page.eval(SHOWN_PARENTS).await.as_object().unwrap().len() >= 500);
     assert!(page.eval(CONTRAST_MIN).await.as_f64() >= Some(4.5));
     let spoken = page.accessibility().await;

@@ -2,7 +2,7 @@
 # The file `examples` has their text. This script adds the reader's part, and checks the results.
 set -eu
 trap '[ $? = 0 ] || tail -n 20 ./*.log' EXIT
-CODE='' PEER='' OWNER=''
+CODE='' OWNER=''
 
 # on MACHINE COMMAND
 on() {
@@ -14,9 +14,11 @@ on() {
 # example MACHINE START: runs the first example that begins so, and records it in `ran`.
 example() {
   local line
-  line=$(grep -m 1 "^$2" examples) || { echo "the README lacks: $2" >&2; return 1; }
+  line=$(grep -m 1 "^\(sudo \)\?$2" examples) || { echo "the README lacks: $2" >&2; return 1; }
   echo "$line" >>ran
-  line=${line//CODE/$CODE} && line=${line//PEER/$PEER} && line=${line//OWNER/$OWNER}
+  # As the README says for a machine without systemd. `closed::service` tests the service.
+  line=${line#sudo } && line=${line% --service}
+  line=${line//CODE/$CODE} && line=${line//OWNER/$OWNER}
   on "$1" "$line"
 }
 
@@ -41,14 +43,13 @@ ffmpeg -v error -re -f lavfi -i testsrc2=size=64x64:rate=10 -b:v 50k -g 10 -hls_
   -master_pl_name master.m3u8 hls/low.m3u8 >encoder.log 2>&1 &
 
 example a 'opus-node create' >a.log 2>&1 &
-shows 192.168.7.1 on a 'opus-node status'
+shows 192.168.7.1 on a 'opus-node status --all'
 CODE=$(example a 'opus-node invite')
 example b 'opus-node join' >b.log 2>&1 &
 joined=$!
 shows ' 1 peer' example b 'opus-node status'
 shows '<html' on b "curl -fsS $(grep -o 'http://127[^ ]*' "$SRC/README.md")"
-shows '12D3.*laptop' example a 'opus-node members'
-PEER=$(grep laptop last.log | grep -om 1 '12D3\w*')
+shows 'laptop *online' example a 'opus-node members'
 shows direct example a 'opus-node ping'
 
 on b 'opus-node drain'
@@ -73,7 +74,7 @@ example a 'opus-node bridge' >bridge.log 2>&1 &
 shows hall on b 'opus-node app list'
 on b 'venv/bin/python -u example.py' >python.log 2>&1 &
 shows packet on a 'echo packet >/dev/udp/127.0.0.1/9000; cat python.log'
-shows "${PEER:0:14}" example a 'opus-node overlays'
+shows laptop example a 'opus-node overlays'
 
 example a 'opus-live start' >start.log 2>&1 &
 shows "relay hall1.$OWNER" cat start.log
@@ -81,5 +82,6 @@ example b 'opus-live relay' >relay.log 2>&1 &
 shows EXTM3U on a 'curl -fsS http://192.168.7.2:8080/hall1/index.m3u8'
 shows 'has the title' example a 'opus-live title'
 
+shows network.key example a 'opus-node backup'
 example a 'opus-node expel'
 shows expelled on b 'opus-node status'

@@ -1,14 +1,14 @@
-//! Closed networks: simultaneous uses of a code, and the speed of expulsions and revocations.
+//! Closed networks: simultaneous uses of a code, and how fast expulsions and lists spread.
 
 use std::time::Duration;
 
-use opus_apps::{Access, Allowed, AppKind, Permit, PermitClaim, PermitRole, Spec};
+use opus_apps::{Access, Allowed, AppKind, PeerName, Permit, PermitClaim, PermitRole, Spec};
 use opus_core::{Seed, seed::test_seed};
 use opus_ipc::message::{
     As, AttachParams, NodeStatus, Proto, ServedPort, TunnelOpen, Verdict,
     network::{NetworkUpdate, NewInvitation},
 };
-use opus_lab::{ClosedLab, Lab, LabConfig};
+use opus_lab::{ClosedLab, Lab, LabConfig, Town};
 use opus_member::{Membership, NetworkKey, Refusal, Ticket};
 use tempfile::TempDir;
 use tokio::{
@@ -25,8 +25,11 @@ fn key() -> NetworkKey {
 
 /// Starts node 0 as the inviter, and all other nodes with one code.
 async fn start(nodes: usize, uses: u32, seed: u64) -> (Lab, TempDir) {
+    start_with(LabConfig::wide_area(nodes, Seed::new(seed)).unwrap(), uses).await
+}
+
+async fn start_with(mut config: LabConfig, uses: u32) -> (Lab, TempDir) {
     let dir = tempfile::tempdir().unwrap();
-    let mut config = LabConfig::wide_area(nodes, Seed::new(seed)).unwrap();
     let secret = [2; 16];
     config.closed = Some(ClosedLab {
         network: key().network().clone(),
@@ -42,7 +45,7 @@ async fn start(nodes: usize, uses: u32, seed: u64) -> (Lab, TempDir) {
             digest: Ticket { inviter, secret }.digest(),
             uses,
             expires: u64::MAX,
-            label: None,
+            label: Some("home".to_owned()),
         }),
         cancel: None,
     };
@@ -222,4 +225,98 @@ async fn revocation_and_expulsion_take_under_5_s_among_100_nodes() {
     lab.wires().network().repair_all();
     within_bar("after a partition", async || !is_inside(&lab, 70).await).await;
     assert_eq!(count(&lab, Membership::Member), 98);
+}
+
+/// Waits until each of three nodes lists all machines by name, and exactly `offline` as such.
+#[expect(
+    clippy::print_stderr,
+    reason = "docs/reference/performance.md has these figures"
+)]
+async fn assert_listed_within_30_s(lab: &Lab, what: &str, offline: &[usize]) {
+    let began = Instant::now();
+    let mut expected: Vec<_> = offline
+        .iter()
+        .map(|&node| PeerName(lab.id(node)).to_string())
+        .collect();
+    expected.sort_unstable();
+
+    for node in [0, 1, lab.len() - 1] {
+        let client = lab.client(node).await.unwrap();
+        loop {
+            let machines = client.machines(true).await.unwrap().machines;
+            let named = machines
+                .iter()
+                .filter(|machine| machine.name.is_some() && machine.version.is_some());
+            let missing = machines.iter().filter(|machine| !machine.online);
+            let mut missing: Vec<_> = missing.map(|machine| machine.peer.clone()).collect();
+            missing.sort_unstable();
+
+            let (named, waited) = (named.count(), began.elapsed());
+            assert!(
+                waited < Duration::from_secs(30),
+                "{what}: {node} has {named} names, and misses {}",
+                missing.len()
+            );
+            if named == lab.len() - 1 && missing == expected {
+                break;
+            }
+            sleep(Duration::from_millis(500)).await;
+        }
+    }
+    eprintln!("{what}: {:?}", began.elapsed());
+}
+
+/// One server, and homes that all join at the same moment.
+#[expect(
+    clippy::print_stderr,
+    reason = "docs/reference/performance.md has these figures"
+)]
+async fn assert_town_lists_its_machines(homes: u32) {
+    let town = Town {
+        servers: 1,
+        homes: homes as usize,
+    };
+    let config = LabConfig::town(town, Seed::new(test_seed(4))).unwrap();
+    let (mut lab, _dir) = start_with(config, homes).await;
+    let began = Instant::now();
+    while count(&lab, Membership::Member) < lab.len() {
+        assert!(
+            began.elapsed() < 6 * SETTLE,
+            "{} members",
+            count(&lab, Membership::Member)
+        );
+        sleep(Duration::from_millis(100)).await;
+    }
+    assert_listed_within_30_s(&lab, "after the last admission", &[]).await;
+
+    sleep(3 * SETTLE).await;
+    let traffic = || {
+        let totals = lab.handle(0).unwrap().traffic().meter().totals();
+        totals.sent + totals.received
+    };
+    let before = traffic();
+    sleep(2 * SETTLE).await;
+    let per_member = (traffic() - before) / (2 * SETTLE.as_secs()) / u64::from(homes);
+    eprintln!("idle server: {per_member} B/s for each member");
+    assert!(per_member <= 400);
+
+    lab.kill(2).await;
+    lab.wires().network().partition(&[3]).unwrap();
+    assert_listed_within_30_s(&lab, "after a crash and a cut", &[2, 3]).await;
+
+    lab.restart(2).unwrap();
+    lab.wires().network().repair_all();
+    assert_listed_within_30_s(&lab, "after their return", &[]).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn twenty_homes_list_each_other_and_idle_cheaply() {
+    assert_town_lists_its_machines(20).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "long: 300 real nodes"]
+async fn three_hundred_homes_list_each_other_and_idle_cheaply() {
+    assert_town_lists_its_machines(300).await;
 }

@@ -22,7 +22,7 @@ mod feed;
 mod groups;
 mod results;
 pub(super) mod server;
-mod setup;
+pub(super) mod setup;
 mod shares;
 mod sites;
 

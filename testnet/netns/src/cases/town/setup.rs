@@ -121,7 +121,7 @@ impl Town {
 }
 
 /// Runs a subcommand against the node on a host, and returns its output.
-pub(super) async fn command(bed: &Bed, host: &str, line: &str) -> anyhow::Result<String> {
+pub(in crate::cases) async fn command(bed: &Bed, host: &str, line: &str) -> anyhow::Result<String> {
     let output = timeout(
         scaled(PATIENCE),
         bed.opus(host, &format!("{line} --socket socket")),
