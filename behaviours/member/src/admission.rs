@@ -87,6 +87,8 @@ struct Doubt {
     codes: BTreeSet<String>,
     /// The number of guests then. Later ones know no more than this node.
     guests: usize,
+    /// When the first earlier member told what it knows.
+    compared_s: Option<u64>,
 }
 
 impl Admission {
@@ -189,7 +191,11 @@ impl Admission {
         if let Some(charter) = &received.charter {
             self.learn(charter);
         }
-        if let Some(Ok(expulsion)) = received.expulsion.map(|bytes| Statement::decode(&bytes)) {
+
+        // The peer may be a stranger or an expelled inviter, so only the key's word counts.
+        if let Some(Ok(expulsion)) = received.expulsion.map(|bytes| Statement::decode(&bytes))
+            && expulsion.claim == Claim::Expelled
+        {
             self.accept(now_s, expulsion, Some(peer))
                 .map_err(|_| Refusal::Stranger)?;
         }

@@ -147,11 +147,11 @@ impl Machine for RosterGossip {
 
     fn handle_timeout(&mut self, now: Time) {
         while let Some(timer) = self.state.timers.pop_due(now) {
-            self.run(now, |state, admission, _| match timer {
+            self.run(now, |state, admission, now_s| match timer {
                 Timer::News => state.send_news(now, admission),
                 Timer::Roll => state.send_roll(admission),
                 Timer::Absences => admission.report_absent(state.roll.present()),
-                Timer::Links => state.review_links(now, admission),
+                Timer::Links => state.review_links(now, admission, now_s),
             });
         }
     }
@@ -199,7 +199,7 @@ impl GossipState {
         match body {
             Body::Digest(digest) => match link.on_digest(digest, &admission.roster) {
                 Some(summary) => self.send(from, summary),
-                None => on_compared(admission, self.me, from),
+                None => on_compared(admission, now_s, self.me, from),
             },
             Body::Summary {
                 buckets,
@@ -217,7 +217,7 @@ impl GossipState {
             } => {
                 self.on_page(admission, now_s, from, statements);
                 if is_last {
-                    on_compared(admission, self.me, from);
+                    on_compared(admission, now_s, self.me, from);
                 }
             }
             Body::Ack => {
@@ -348,12 +348,12 @@ impl GossipState {
     }
 
     /// Repeats lost messages, and records the peers that have turned out to be released nodes.
-    fn review_links(&mut self, now: Time, admission: &mut Admission) {
+    fn review_links(&mut self, now: Time, admission: &mut Admission, now_s: u64) {
         for (&peer, link) in &mut self.links {
             if link.end_greeting(now) {
                 admission.record_certificate(peer);
                 if !link.keeps_roster() {
-                    on_compared(admission, self.me, peer);
+                    on_compared(admission, now_s, self.me, peer);
                 }
                 let repeated = link.repeated_greeting(&admission.roster);
                 self.outputs.extend(repeated.map(|body| output(peer, body)));
@@ -379,10 +379,10 @@ impl GossipState {
 }
 
 /// Whatever the roster lacks now, no inviter has announced.
-fn on_compared(admission: &mut Admission, me: NodeId, peer: NodeId) {
+fn on_compared(admission: &mut Admission, now_s: u64, me: NodeId, peer: NodeId) {
     admission.record_certificate(me);
     admission.record_certificate(peer);
-    admission.on_compared(peer);
+    admission.on_compared(now_s, peer);
 }
 
 const fn output(to: NodeId, body: Body) -> Output<RosterMessage, Infallible> {

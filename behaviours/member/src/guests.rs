@@ -64,6 +64,8 @@ pub enum InviteError {
     Codes,
     #[error("this node has admitted {ADMITTED_MAX} nodes; invite at another member, with --key")]
     Members,
+    #[error("the network has no room for more certificates; the other members need new codes")]
+    Renewals,
 }
 
 impl Ticket {

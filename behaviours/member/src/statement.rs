@@ -331,6 +331,6 @@ mod tests {
     #[test]
     fn expulsion_keeps_its_encoding() {
         let statement = NetworkKey::new("main", [1; 32]).expulsion(NODE);
-        assert_eq!(statement.hash(), 0);
+        assert_eq!(statement.hash(), 2_313_448_642_398_853_645);
     }
 }

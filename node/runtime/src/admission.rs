@@ -6,4 +6,4 @@ pub(crate) mod fuzz;
 mod gatekeeper;
 mod muxer;
 
-pub use self::gatekeeper::{FILE_PREFIX, Gatekeeper};
+pub use self::gatekeeper::{FILE_PREFIX, Gatekeeper, ROSTER_PREFIX};

@@ -1,8 +1,9 @@
 //! Fuzz targets for the bytes that peers send outside the machines. `testnet/fuzz` runs them.
 
 use bytes::BytesMut;
-use opus_core::{Hint, OverlayId};
+use opus_core::{Hint, OverlayId, codec};
 use opus_dicast::DirectoryName;
+use opus_member::RosterMessage;
 use opus_swarm::frames::{Reader, put_frame};
 use opus_transport::net::{addr, endpoint, record};
 
@@ -15,6 +16,7 @@ pub const TARGETS: &[Target] = &[
     ("kademlia_records", records),
     ("length_prefixes", length_prefixes),
     ("member_exchange", crate::admission::fuzz::stranger),
+    ("roster_wire", roster_message),
     ("survey_wire", crate::survey::merge::fuzz_reply),
     ("tunnel_frames", crate::tunnel::fuzz::frames),
 ];
@@ -39,6 +41,14 @@ fn records(bytes: &[u8]) -> bool {
     let addresses = addr::addresses_of(&hint);
     assert!(addr::datagram_addresses_of(&hint).len() <= addresses.len());
     root.is_some() || service.is_some() || !addresses.is_empty()
+}
+
+fn roster_message(bytes: &[u8]) -> bool {
+    let decoded = codec::decode_wire::<RosterMessage>(bytes);
+    if let Ok(message) = &decoded {
+        assert_eq!(codec::decode_wire(&codec::encode(message)), decoded);
+    }
+    decoded.is_ok()
 }
 
 /// Reads the input as a substream of frames, and as one of messages. It arrives in small pieces.

@@ -47,7 +47,7 @@ pub(super) struct ExpelArgs {
     /// Only show whom it would expel and lock out
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask before it locks out other members
+    /// Do not ask before it locks out other members, and go on if no earlier member returns
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -73,6 +73,7 @@ pub(super) async fn expel(
     let known: Vec<_> = list
         .machines
         .iter()
+        .filter(|machine| machine.state != "expelled")
         .flat_map(|machine| parse_node(&machine.peer))
         .collect();
     let targets = find_targets(&client, &args.peers, &known).await?;
@@ -88,8 +89,8 @@ pub(super) async fn expel(
         .map(|&node| PeerName(node).to_string())
         .collect();
     let is_guest = |id: &String| view.members.iter().any(|member| member.peer == *id);
-    if list.in_doubt && !ids.iter().all(is_guest) {
-        return Err(uninformed());
+    if list.in_doubt && !args.yes && !ids.iter().all(is_guest) {
+        return Err(uninformed().help("start a member, or add --yes if none is left"));
     }
 
     let locked_out = locked_out(&list.machines, &ids, &me.node);

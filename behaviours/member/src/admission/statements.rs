@@ -16,6 +16,8 @@ use crate::{
 
 /// A sighting from further in the future would hide all later ones, seconds.
 const CLOCK_LEAD_MAX_S: u64 = 3_600;
+/// The key must be able to sign a later time than any that a member states, seconds.
+const STATED_TIME_MAX_S: u64 = 1 << 40;
 /// Profiles that one run signs. Two nodes with one identity would otherwise outbid each other.
 const PROFILES_MAX: u32 = 16;
 
@@ -85,7 +87,10 @@ impl Admission {
             }
 
             let certificate = Proof::sign(permit.clone(), &node.0, &self.secret);
-            self.state(node, Claim::Certificate(certificate));
+            let renewal = Statement::unsigned(node, Claim::Certificate(certificate));
+            let stored = self.roster.insert(renewal, None);
+            stored.map_err(|_| InviteError::Renewals)?;
+
             if !self.has_announced(node) {
                 let claim = Claim::Invited {
                     inviter: self.me,
@@ -268,9 +273,11 @@ impl Admission {
     fn verify(&self, now_s: u64, statement: &Statement) -> Result<(), StatementError> {
         let node = statement.node;
         let is_founded = match &statement.claim {
-            Claim::Invited { inviter, .. } => self.roster.has(*inviter, ClaimKind::Inviter),
+            Claim::Invited { inviter, at_s, .. } => {
+                self.roster.has(*inviter, ClaimKind::Inviter) && *at_s <= STATED_TIME_MAX_S
+            }
             Claim::CodeEnded(_) => self.roster.has(node, ClaimKind::Inviter),
-            Claim::Profile(..) => self.roster.lists(node),
+            Claim::Profile(_, at_s) => self.roster.lists(node) && *at_s <= STATED_TIME_MAX_S,
             Claim::Seen(at_s) => {
                 self.roster.lists(node) && *at_s <= now_s.saturating_add(CLOCK_LEAD_MAX_S)
             }

@@ -3,6 +3,7 @@
 use opus_apps::REVOKED_MAX;
 
 use super::*;
+use crate::{HelloReply, Statement};
 
 /// Gives each node the statements of the other, as the gossip would.
 fn compare(one: &mut TestNode, other: &mut TestNode) {
@@ -17,7 +18,7 @@ fn pass_on(from: &mut TestNode, to: &mut TestNode) {
         to.1.accept(0, entry.statement.clone(), None).unwrap();
     }
     to.1.record_certificate(id(from.0));
-    to.1.on_compared(id(from.0));
+    to.1.on_compared(1, id(from.0));
     to.1.describe(SelfDescription {
         host: Some("host".to_owned()),
         ..SelfDescription::default()
@@ -240,7 +241,7 @@ fn restored_inviter_opens_only_unused_codes() {
 
     compare(&mut witness, &mut restored);
     for (number, ticket, is_open) in [(5, used, false), (6, cancelled, false), (7, unused, true)] {
-        let is_admitted = connects(2, &mut node(number, Some(ticket)), &mut restored);
+        let is_admitted = connects(20, &mut node(number, Some(ticket)), &mut restored);
         assert_eq!(is_admitted, is_open, "{number}");
     }
 }
@@ -254,9 +255,9 @@ fn released_guest_ends_all_codes_of_a_restored_inviter() {
     assert!(connects(0, &mut released, &mut host) && connects(2, &mut released, &mut restored));
 
     restored.1.record_certificate(id(2));
-    restored.1.on_compared(id(2));
-    assert!(!restored.1.is_in_doubt());
-    assert!(!connects(2, &mut node(3, Some(used)), &mut restored));
+    restored.1.on_compared(1, id(2));
+    assert!(!restored.1.is_in_doubt(2));
+    assert!(!connects(20, &mut node(3, Some(used)), &mut restored));
 }
 
 #[test]
@@ -266,7 +267,59 @@ fn new_guest_does_not_end_the_doubt() {
     assert!(connects(2, &mut guest, &mut restored));
 
     compare(&mut guest, &mut restored);
-    assert!(restored.1.is_in_doubt());
+    assert!(restored.1.is_in_doubt(2));
+    assert!(!restored.1.is_in_doubt(2 * 24 * 3_600));
+}
+
+#[test]
+fn expelled_node_that_returns_first_reopens_no_code() {
+    let mut host = inviter(1);
+    let mut thief = named(2, "stolen", &mut host);
+    let used = labelled(&mut host, 3, "witness", 1);
+    let mut restored = backup(&host);
+    let mut witness = joined(3, used, &mut host);
+
+    compare(&mut thief, &mut restored);
+    let mut accomplice = node(4, Some(used));
+    assert!(!connects(10, &mut accomplice, &mut restored));
+
+    compare(&mut witness, &mut restored);
+    assert!(!connects(20, &mut accomplice, &mut restored));
+}
+
+#[test]
+fn handshake_carries_no_statement_but_an_expulsion() {
+    let (mut host, mut rogue) = (inviter(1), inviter(2));
+    compare(&mut host, &mut rogue);
+    state_expulsion(&mut host, 2);
+    named(3, "nas", &mut rogue);
+
+    let about = rogue.1.roster.about(id(3));
+    let statements: Vec<_> = about.map(Statement::encode).collect();
+    let hello = rogue.1.hello(id(1));
+    for statement in statements {
+        let sent = host.1.answer(0, id(2), &hello);
+        let reply = HelloReply {
+            expulsion: Some(statement.into()),
+            ..HelloReply::default()
+        };
+        assert!(host.1.conclude(0, id(2), &hello, &sent, reply).is_err());
+    }
+    assert!(rogue.1.roster.lists(id(3)) && !host.1.roster.lists(id(3)));
+}
+
+#[test]
+fn member_cannot_state_a_time_that_no_rename_exceeds() {
+    let mut host = inviter(1);
+    let mut laptop = named(2, "laptop", &mut host);
+
+    laptop.1.leave(u64::MAX);
+    for entry in laptop.1.roster.after(0) {
+        host.1
+            .accept(0, entry.statement.clone(), None)
+            .unwrap_or_default();
+    }
+    assert!(host.1.machine(id(2)).changed_s < 10);
 }
 
 #[test]

@@ -174,7 +174,7 @@ fn absent_members(core: &Core, gatekeeper: Option<&Gatekeeper>) -> Check {
     });
 
     let cause = match others.count() as u64 {
-        0 if admission.is_in_doubt() => {
+        0 if admission.is_in_doubt(opus_config::wall_clock::since_1970().as_secs()) => {
             "no member has reached this server since it was set up again".to_owned()
         }
         0 => return good("peers"),

@@ -25,6 +25,8 @@ use crate::{
 const PAGE_MAX: usize = 500;
 /// Commands in quick succession share a roll call.
 const CALL_AGE_MAX: Duration = Duration::from_secs(2);
+/// A faulty member could begin a new call whenever one is about to end.
+const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The wait until the connected members have a change. A slow one gets it later.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(3);
@@ -39,7 +41,7 @@ pub(super) async fn list(handle: &Handle, query: MachinesQuery) -> Result<Machin
     }
 
     let mut list = MachineList::default();
-    list.in_doubt = gatekeeper.read().is_in_doubt();
+    list.in_doubt = gatekeeper.read().is_in_doubt(since_1970().as_secs());
     let read = move |core: &mut Core| lines(core, &gatekeeper, after, PAGE_MAX);
     list.machines = handle.ask(read).await?;
     list.next = list
@@ -212,11 +214,11 @@ pub(super) fn names(handle: &Handle, role: Role) -> BTreeMap<NodeId, String> {
 
 async fn call_roll(handle: &Handle) -> Result<(), Stopped> {
     handle.ask(|core| core.call_roll(CALL_AGE_MAX)).await?;
-    until(handle, |core| {
+    let complete = until(handle, |core| {
         core.roster()
             .is_none_or(|roster| roster.is_roll_complete(core.now()))
-    })
-    .await
+    });
+    timeout(CALL_TIMEOUT, complete).await.unwrap_or(Ok(()))
 }
 
 async fn until(handle: &Handle, condition: fn(&Core) -> bool) -> Result<(), Stopped> {
@@ -230,8 +232,13 @@ fn line(
     core: &Core,
     admission: &Admission,
     peer: Option<&PeerRow>,
-    record: MachineRecord,
+    mut record: MachineRecord,
 ) -> MachineLine {
+    // A node keeps its certificate when it leaves, and must not hide behind that.
+    if record.state == MachineState::Left && peer.is_some() {
+        record.state = MachineState::Member;
+    }
+
     let (node, is_me) = (record.node, record.node == core.me());
     let is_present = core
         .roster()

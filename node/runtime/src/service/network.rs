@@ -108,7 +108,7 @@ fn apply(admission: &mut Admission, params: NetworkUpdate) -> Result<(), Fault> 
             let code = match error {
                 InviteError::NotInviter => Code::Denied,
                 InviteError::Label => Code::BadRequest,
-                InviteError::Codes | InviteError::Members => Code::Quota,
+                InviteError::Codes | InviteError::Members | InviteError::Renewals => Code::Quota,
             };
             Fault::new(code, error.to_string())
         })?;
