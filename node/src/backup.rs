@@ -5,6 +5,7 @@
 
 mod archive;
 mod pack;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod unpack;
@@ -48,6 +49,9 @@ pub(crate) struct BackupHeader {
     pub(crate) places: NodePlaces,
     /// Settings and shared keys from other directories. They return to the configuration directory.
     pub(crate) external: Vec<PathBuf>,
+    /// The keys' directory of the caller of `sudo`, for those that `places` lacks.
+    #[serde(skip)]
+    pub(crate) other_key_dir: Option<PathBuf>,
 }
 
 /// What a backup contains.
@@ -70,6 +74,8 @@ pub(crate) enum BackupError {
     Newer,
     #[error("{} differs from the key in the backup; nothing has changed", .0.display())]
     OtherKey(PathBuf),
+    #[error("{} belongs to another network; nothing has changed", .0.display())]
+    OtherNetwork(PathBuf),
     #[error("a node runs in {}; nothing has changed", .0.display())]
     Running(PathBuf),
     /// A restore that has begun to replace files is completed by repeating it.

@@ -29,6 +29,7 @@ const TRANSIENT: [&str; 8] = [
 ];
 /// Larger files in the configuration directory are no settings or keys.
 pub(super) const SETTING_BYTES_MAX: u64 = 1 << 20;
+pub(super) const EXTERNAL_PREFIX: &str = "external-";
 /// A file is briefly absent while the node replaces it, so a second walk follows the first.
 const WALKS: usize = 2;
 
@@ -91,8 +92,10 @@ impl<W: Write> BackupPacker<'_, W> {
 
         let places = &header.places;
         for name in KEY_FILES {
-            if self.add(&format!("keys/{name}"), &places.key_dir.join(name))? {
-                self.summary.keys.push(name.to_owned());
+            for dir in [&places.key_dir].into_iter().chain(&header.other_key_dir) {
+                if self.add(&format!("keys/{name}"), &dir.join(name))? {
+                    self.summary.keys.push(name.to_owned());
+                }
             }
         }
         for (index, path) in header.external.iter().enumerate() {
@@ -153,7 +156,7 @@ impl<W: Write> BackupPacker<'_, W> {
 /// The name in the configuration directory for the external file with this `index`.
 pub(super) fn external_name(index: usize, path: &Path) -> String {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    format!("external-{}-{name}", index + 1)
+    format!("{EXTERNAL_PREFIX}{}-{name}", index + 1)
 }
 
 /// Whether an entry at the top of the data directory belongs to the node's lasting state.

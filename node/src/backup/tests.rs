@@ -54,6 +54,7 @@ fn backed_up() -> (TempDir, BackupHeader) {
         created_s: 1,
         places: old,
         external: vec![psk],
+        other_key_dir: None,
     };
     pack(&header, &root.path().join("backup")).unwrap();
     (root, header)
@@ -179,6 +180,72 @@ fn same_node_keeps_its_later_expulsions() {
 
     restore(&root, "old", RestoreMode::Careful).unwrap();
     assert_eq!(fs::read_to_string(membership).unwrap(), "later");
+}
+
+#[test]
+fn repeated_restore_keeps_later_expulsions_too() {
+    let (root, header) = backed_up();
+    let files = ["member-1", "roster-1"].map(|name| header.places.data_dir.join(name));
+    for file in &files {
+        write(file, "later");
+    }
+
+    for _ in 0..2 {
+        restore(&root, "old", RestoreMode::Careful).unwrap();
+    }
+    assert_eq!(files.map(|file| fs::read(file).unwrap()), [b"later"; 2]);
+}
+
+#[test]
+fn all_settings_apply_after_a_restore() {
+    let (root, mut header) = backed_up();
+    let own = "data_dir = '~/data'\n[limits]\nup = '1 Mbit/s'\ndisk = '1 GB'\n";
+    write(&header.places.config_dir.join("opus.toml"), own);
+    header.external.push(root.path().join("my.conf"));
+    write(&header.external[1], "limits.disk = '123 MB'");
+    pack(&header, &root.path().join("backup")).unwrap();
+
+    restore(&root, "new", RestoreMode::Careful).unwrap();
+    let new = places(root.path(), "new");
+    let restored = settings::parse(&fs::read(new.config_dir.join("opus.toml")).unwrap()).unwrap();
+    assert_eq!(restored["data_dir"].as_str(), new.data_dir.to_str());
+    assert_eq!(restored["limits"]["up"].as_str(), Some("1 Mbit/s"));
+    assert_eq!(restored["limits"]["disk"].as_str(), Some("123 MB"));
+}
+
+#[test]
+fn move_keeps_present_settings_and_takes_no_keys() {
+    let (root, header) = backed_up();
+    write(&header.places.config_dir.join("opus.toml"), "site = 'home'");
+    write(&header.places.config_dir.join("second.key"), "secret");
+    pack(&header, &root.path().join("backup")).unwrap();
+    let dir = places(root.path(), "service").config_dir;
+    write(&dir.join("opus.toml"), "carry = 'own'");
+
+    restore(&root, "service", RestoreMode::Move).unwrap();
+    let merged = settings::parse(&fs::read(dir.join("opus.toml")).unwrap()).unwrap();
+    assert_eq!(merged.keys().collect::<Vec<_>>(), ["carry", "site"]);
+    assert!(!dir.join("second.key").exists() && !dir.join("network.key").exists());
+}
+
+#[test]
+fn invitation_of_another_network_stays_without_force() {
+    let (root, _) = backed_up();
+    let joined = places(root.path(), "new").config_dir.join("joined.toml");
+    write(&joined, "network = 'work'");
+
+    let refused = restore(&root, "new", RestoreMode::Careful);
+    assert!(matches!(refused, Err(BackupError::OtherNetwork(path)) if path == joined));
+}
+
+#[test]
+fn backup_takes_missing_keys_from_the_caller_of_sudo() {
+    let (root, mut header) = backed_up();
+    write(&root.path().join("caller/owner.key"), "key");
+    header.other_key_dir = Some(root.path().join("caller"));
+
+    let summary = pack(&header, &root.path().join("backup")).unwrap();
+    assert_eq!(summary.keys, KEY_FILES);
 }
 
 #[test]

@@ -9,17 +9,21 @@ use std::{
 
 use opus_config::{identity, state};
 use opus_keys::{Key, sys};
-use opus_runtime::admission::FILE_PREFIX;
+use opus_runtime::admission::{FILE_PREFIX, ROSTER_PREFIX};
 
 use super::{
     BackupError, BackupHeader, KEY_FILES, NodePlaces, REPLACED, RESTORED_FILE, archive, failed,
-    pack::{SETTING_BYTES_MAX, external_name, is_state},
+    pack::{EXTERNAL_PREFIX, SETTING_BYTES_MAX, external_name, is_state},
+    settings::{self, OWN_FILE},
 };
 use crate::invite::{JOINED_FILE, KEY_FILE, TICKET_FILE};
 
 /// Maximum settings and keys, which are held in memory. Overflow: the backup counts as damaged.
 const SETTINGS_MAX: usize = 256;
 const IDENTITY_ENTRY: &str = "data/identity.key";
+const OWNER_ENTRY: &str = "data/owner.toml";
+/// The content of [`RESTORED_FILE`] if the membership is the machine's own, and not the backup's.
+const KEPT: &[u8] = b"kept";
 const STAGE_PREFIX: &str = ".restore-";
 
 /// A backup whose checksum and names are valid.
@@ -57,7 +61,7 @@ impl VerifiedBackup {
             if !is_valid_name(name) || small.len() > SETTINGS_MAX {
                 return Err(BackupError::Damaged);
             }
-            if !name.starts_with("data/") || name == IDENTITY_ENTRY {
+            if !name.starts_with("data/") || [IDENTITY_ENTRY, OWNER_ENTRY].contains(&name) {
                 small.insert(name.to_owned(), read_small(content, path)?);
             }
             Ok(())
@@ -86,25 +90,18 @@ impl VerifiedBackup {
         let dir = &places.data_dir;
         let identity = dir.join(identity::FILE);
         if mode == RestoreMode::Careful {
-            let keys = KEY_FILES.map(|name| (format!("keys/{name}"), places.key_dir.join(name)));
-            for (entry, path) in [(IDENTITY_ENTRY.to_owned(), identity.clone())]
-                .into_iter()
-                .chain(keys)
-            {
-                if self.differs(&entry, &path) {
-                    return Err(BackupError::OtherKey(path));
-                }
-            }
+            self.check_vacant(places)?;
         }
 
         // A node that has run since its last restore knows at least the expulsions of its backup.
+        let marker = opus_text::file::read(&dir.join(RESTORED_FILE), 16).ok();
         let keeps_membership = Key::load(&identity).is_ok()
             && !self.differs(IDENTITY_ENTRY, &identity)
-            && !dir.join(RESTORED_FILE).exists();
+            && marker.is_none_or(|content| content == KEPT);
 
         state::create_dir(dir).map_err(failed("create", dir))?;
         let _lock = lock(dir)?;
-        let stage = self.stage(places, mode)?;
+        let stage = self.stage(places, mode, keeps_membership)?;
 
         // Settings come first: state without its network's key would be open to all.
         let mut replaced = self.place_settings(places, mode)?;
@@ -115,14 +112,82 @@ impl VerifiedBackup {
     /// The external files, at the paths that they have after a restore to `places`.
     pub(crate) fn external(&self, places: &NodePlaces) -> Vec<(PathBuf, PathBuf)> {
         let paths = self.header.external.iter().enumerate();
-        paths
-            .map(|(index, old)| {
-                (
-                    old.clone(),
-                    places.config_dir.join(external_name(index, old)),
-                )
-            })
-            .collect()
+        let new_path = |(index, old): (usize, &PathBuf)| {
+            let name = external_name(index, old);
+            let is_merged = self.table(&name).is_some();
+            let name = if is_merged { OWN_FILE } else { &name };
+            (old.clone(), places.config_dir.join(name))
+        };
+        paths.map(new_path).collect()
+    }
+
+    /// Errors: `places` has another identity, key or network.
+    fn check_vacant(&self, places: &NodePlaces) -> Result<(), BackupError> {
+        let keys = KEY_FILES.map(|name| (format!("keys/{name}"), places.key_dir.join(name)));
+        let identity = (
+            IDENTITY_ENTRY.to_owned(),
+            places.data_dir.join(identity::FILE),
+        );
+        for (entry, path) in [identity].into_iter().chain(keys) {
+            if self.differs(&entry, &path) {
+                return Err(BackupError::OtherKey(path));
+            }
+        }
+
+        let joined = places.config_dir.join(JOINED_FILE);
+        let saved = self.table(JOINED_FILE).unwrap_or_default();
+        if read_table(&joined).is_some_and(|present| !settings::is_same_network(&present, &saved)) {
+            return Err(BackupError::OtherNetwork(joined));
+        }
+        Ok(())
+    }
+
+    /// The saved file of the configuration directory with this name, if it holds settings.
+    fn table(&self, name: &str) -> Option<toml::Table> {
+        settings::parse(self.small.get(&format!("config/{name}"))?)
+    }
+
+    /// Whether the node reads the saved file with this name. Others may be the user's secret keys.
+    fn uses(&self, name: &str) -> bool {
+        let is_named = |(entry, content): (&String, &Vec<u8>)| {
+            is_toml(Path::new(entry)) && opus_text::decode(content).contains(name)
+        };
+        [OWN_FILE, JOINED_FILE].contains(&name)
+            || name.starts_with(EXTERNAL_PREFIX)
+            || self.small.iter().any(is_named)
+    }
+
+    /// Joins all saved settings but the invitation's into one file, since no start reads the rest.
+    fn merged_settings(&self, places: &NodePlaces, mode: RestoreMode) -> Option<Vec<u8>> {
+        let (mut weaker, mut stronger) = (Vec::new(), Vec::new());
+        for (index, old) in self.header.external.iter().enumerate() {
+            let is_system = old.starts_with(opus_config::SYSTEM_CONFIG_DIR);
+            let names = if is_system {
+                &mut weaker
+            } else {
+                &mut stronger
+            };
+            names.push(external_name(index, old));
+        }
+
+        let mut layers = Vec::new();
+        if mode == RestoreMode::Move {
+            layers.extend(read_table(&places.config_dir.join(OWN_FILE)));
+        }
+        let mut only = None;
+        for name in [weaker, vec![OWN_FILE.to_owned()], stronger].concat() {
+            let Some(saved) = self.small.get(&format!("config/{name}")) else {
+                continue;
+            };
+            let content = self.with_new_paths(saved.clone(), places);
+            if let Some(table) = settings::parse(&content) {
+                layers.push(table);
+                only = Some(content);
+            } else if name == OWN_FILE {
+                return None;
+            }
+        }
+        settings::merge(layers, &places.data_dir).or(only)
     }
 
     fn differs(&self, entry: &str, path: &Path) -> bool {
@@ -137,6 +202,7 @@ impl VerifiedBackup {
         &self,
         places: &NodePlaces,
         mode: RestoreMode,
+        keeps_membership: bool,
     ) -> Result<tempfile::TempDir, BackupError> {
         let dir = &places.data_dir;
         for left in entries_of(dir)?
@@ -172,7 +238,8 @@ impl VerifiedBackup {
 
         if mode != RestoreMode::Move {
             let marker = stage.path().join(RESTORED_FILE);
-            write_private(&marker, &mut io::empty()).map_err(failed("write to", dir))?;
+            let mut content = if keeps_membership { KEPT } else { &[] };
+            write_private(&marker, &mut content).map_err(failed("write to", dir))?;
         }
         sys::sync_file_system(dir).map_err(failed("sync", dir))?;
         Ok(stage)
@@ -190,6 +257,9 @@ impl VerifiedBackup {
         }
         for (entry, content) in &self.small {
             if let Some(name) = entry.strip_prefix("config/") {
+                if mode == RestoreMode::Move && !self.uses(name) {
+                    continue;
+                }
                 let content = if is_toml(Path::new(name)) {
                     self.with_new_paths(content.clone(), places)
                 } else {
@@ -202,6 +272,10 @@ impl VerifiedBackup {
                 state::create_dir(&places.key_dir).map_err(failed("create", &places.key_dir))?;
                 files.insert(places.key_dir.join(name), Some(content.clone()));
             }
+        }
+
+        if let Some(merged) = self.merged_settings(places, mode) {
+            files.insert(places.config_dir.join(OWN_FILE), Some(merged));
         }
 
         sys::create_dir(&places.config_dir, 0o755).map_err(failed("create", &places.config_dir))?;
@@ -224,7 +298,7 @@ impl VerifiedBackup {
         moves.sort_by_key(|(old, _)| std::cmp::Reverse(old.as_os_str().len()));
 
         let text = opus_text::decode(&bytes);
-        let rewritten = move_paths(&text, &moves);
+        let rewritten = settings::move_paths(&text, &moves);
         if rewritten == text {
             bytes
         } else {
@@ -245,27 +319,6 @@ pub(crate) fn free_path(path: &Path, suffix: &str) -> PathBuf {
         free = format!("{}-{number}", name.display()).into();
     }
     free
-}
-
-/// Replaces each old path that begins a quoted text, by the first of `moves` that fits.
-fn move_paths(text: &str, moves: &[(PathBuf, PathBuf)]) -> String {
-    let (mut rewritten, mut rest) = (String::new(), text);
-    while let Some(start) = rest.find(['"', '\'']) {
-        let (before, after) = rest.split_at(start + 1);
-        rewritten.push_str(before);
-        rest = after;
-
-        let found = moves.iter().find_map(|(old, new)| {
-            let tail = after.strip_prefix(old.to_str()?)?;
-            tail.starts_with(['/', '"', '\''])
-                .then_some((new.to_string_lossy(), tail))
-        });
-        if let Some((new, tail)) = found {
-            rewritten.push_str(&new.replace('\\', "\\\\").replace('"', "\\\""));
-            rest = tail;
-        }
-    }
-    rewritten + rest
 }
 
 /// Whether an entry stays within its directory.
@@ -289,6 +342,10 @@ fn is_valid_name(name: &str) -> bool {
 
 fn is_toml(path: &Path) -> bool {
     path.extension().is_some_and(|end| end == "toml")
+}
+
+fn read_table(path: &Path) -> Option<toml::Table> {
+    settings::parse(&opus_text::file::read(path, 1 << 20).ok()?)
 }
 
 fn read_small(content: &mut dyn Read, path: &Path) -> Result<Vec<u8>, BackupError> {
@@ -349,7 +406,10 @@ fn place_state(
     dir: &Path,
     keeps_membership: bool,
 ) -> Result<Option<PathBuf>, BackupError> {
-    let is_kept = |name: &String| keeps_membership && name.starts_with(FILE_PREFIX);
+    let is_kept = |name: &String| {
+        let prefixes = [identity::FILE, FILE_PREFIX, ROSTER_PREFIX];
+        keeps_membership && prefixes.iter().any(|prefix| name.starts_with(prefix))
+    };
     let mut old = entries_of(dir)?;
     old.retain(|name| is_state(name) && !is_kept(name));
 

@@ -118,7 +118,11 @@ pub(super) fn restore(
         note(&format!("what was there before is now {}", path.display()));
     }
     for (old, new) in backup.external(&places) {
-        note(&format!("{} is now {}", old.display(), new.display()));
+        note(&format!(
+            "what {} held is now in {}",
+            old.display(),
+            new.display()
+        ));
     }
     let age = span(since_1970().as_secs().saturating_sub(header.created_s));
     note(&format!(
@@ -187,6 +191,7 @@ pub(super) fn header_of(
         created_s: since_1970().as_secs(),
         places,
         external: files,
+        other_key_dir: service::sudo_user_directories().and_then(|caller| caller.config_dir()),
     })
 }
 
@@ -269,6 +274,8 @@ impl Failure {
         match error {
             BackupError::OtherKey(_) => failure
                 .help("restore it under another user, or add --force, which sets that key aside"),
+            BackupError::OtherNetwork(_) => failure
+                .help("restore it under another user, or add --force, which sets that file aside"),
             BackupError::Running(_) => {
                 failure.help("stop it with opus-node drain, then repeat this command")
             }

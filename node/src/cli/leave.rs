@@ -67,7 +67,7 @@ pub(super) fn leave(global: &Global, output: &mut Output) -> Result<Exit, Failur
 
     let is_closed = settings.text(keys::NETWORK_KEY.name).is_some();
     let farewell = blocking(say_farewell(global, is_closed))?;
-    service::uninstall_if_node(is_system, farewell.pid)?;
+    service::uninstall_if_node(&data_dir, farewell.pid)?;
     join::stop_node(&data_dir)?;
 
     // The state goes first. An interrupted command thus leaves a node that is closed, and repeats.

@@ -123,13 +123,17 @@ pub(super) fn system_sources() -> Sources {
 }
 
 /// Removes the service of a node that leaves its network, and would otherwise start an open one.
-pub(super) fn uninstall_if_node(is_system: bool, pid: Option<u32>) -> Result<(), Failure> {
+pub(super) fn uninstall_if_node(data_dir: &Path, pid: Option<u32>) -> Result<(), Failure> {
     if !is_booted() {
         return Ok(());
     }
 
+    let is_system = is_system_node(data_dir);
     let manager = Manager::find(scope(!is_system))?;
-    if is_system || pid.is_some_and(|pid| manager.runs(pid)) {
+    let of_user = super::backup::view_of(&sources_of(directories(Scope::User)));
+    let is_stopped_service = manager.has_unit()
+        && of_user.path(opus_config::keys::DATA_DIR.name).as_deref() == Some(data_dir);
+    if is_system || is_stopped_service || pid.is_some_and(|pid| manager.runs(pid)) {
         manager.require_rights()?;
         manager.require_own_unit()?;
         if manager.remove()? {

@@ -1,6 +1,10 @@
 //! Moves a node that a user has started by hand into the system service.
 
-use std::{fs, path::PathBuf, process::Command};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use opus_config::{BaseDirectories, Sources};
 
@@ -17,18 +21,24 @@ use crate::{
 
 const MOVED: &str = ".moved-to-service";
 
+/// A file in the service's directory with the peer id of a node whose move is incomplete.
+const MOVING: &str = ".moving";
+
 /// The settings of the node of root or of the caller of `sudo`, unless the service has its own.
 pub(super) fn find() -> Option<Sources> {
-    if has_identity(&view_of(&system_sources())) {
-        return None;
-    }
+    let is_vacant = !has_identity(&view_of(&system_sources()));
+    let moving = opus_text::file::read_document(&Path::new(super::STATE_DIR).join(MOVING)).ok();
 
     let users = sudo_user_directories()
         .into_iter()
         .chain([BaseDirectories::of_process()]);
-    users
-        .map(sources_of)
-        .find(|sources| has_identity(&view_of(sources)))
+    users.map(sources_of).find(|sources| {
+        let view = view_of(sources);
+        let is_moving = |peer: &String| {
+            header_of(&view, &sources.directories).is_ok_and(|header| header.peer == *peer)
+        };
+        (is_vacant && has_identity(&view)) || moving.as_ref().is_some_and(is_moving)
+    })
 }
 
 /// Stops the node of `sources`, copies it to the service, and keeps the original from starting.
@@ -42,6 +52,8 @@ pub(super) fn run(installer: &Installer, sources: &Sources) -> Result<(), Failur
 
     let dir = &new.data_dir;
     opus_config::state::create_dir(dir).map_err(Failure::cannot("create", dir))?;
+    let marker = dir.join(MOVING);
+    fs::write(&marker, &header.peer).map_err(Failure::cannot("write", &marker))?;
     let file = tempfile::NamedTempFile::new_in(dir).map_err(Failure::cannot("write to", dir))?;
     let copied = pack(&header, file.path())
         .and_then(|_| VerifiedBackup::open(file.path())?.restore(&new, RestoreMode::Move));
@@ -52,11 +64,18 @@ pub(super) fn run(installer: &Installer, sources: &Sources) -> Result<(), Failur
     installer.take_over(&new)?;
 
     // Two nodes must not run with one identity.
-    let aside = free_path(&old.data_dir, MOVED);
-    fs::rename(&old.data_dir, &aside).map_err(Failure::cannot("move", &old.data_dir))?;
+    let mut aside = free_path(&old.data_dir, MOVED);
+    if fs::rename(&old.data_dir, &aside).is_err() {
+        // A mount point cannot be renamed.
+        let identity = old.data_dir.join(opus_config::identity::FILE);
+        let renamed = fs::rename(&identity, free_path(&identity, MOVED));
+        renamed.map_err(Failure::cannot("move", &identity))?;
+        aside.clone_from(&old.data_dir);
+    }
     if old.config_dir != new.config_dir {
         leave::set_aside(&old.config_dir, MOVED)?;
     }
+    fs::remove_file(&marker).map_err(Failure::cannot("remove", &marker))?;
 
     note(&format!(
         "the service continues the node {}, without the flags of its command line; its old \

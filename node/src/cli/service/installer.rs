@@ -183,8 +183,13 @@ impl Installer {
             } else {
                 self.manager.remove()?;
             }
-            return Err(Failure::new(Exit::Denied, cause)
-                .help("ask for a new code; your settings are as before"));
+            let state = if had_network {
+                "the service runs in its earlier network"
+            } else {
+                "the service is uninstalled, and keeps its identity"
+            };
+            let help = format!("repeat this command with a new code; {state}");
+            return Err(Failure::new(Exit::Denied, cause).help(help));
         }
 
         let is_waiting = status

@@ -174,6 +174,10 @@ impl Manager {
         Ok(had_files || was_enabled || was_active)
     }
 
+    pub(super) fn has_unit(&self) -> bool {
+        self.dir.join(UNIT).exists()
+    }
+
     /// Whether the service's process has this id.
     pub(super) fn runs(&self, pid: u32) -> bool {
         let shown = self.systemctl(&["show", "--property=MainPID", "--value", UNIT]);
