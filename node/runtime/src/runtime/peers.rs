@@ -45,6 +45,8 @@ pub(super) struct PeerConnection {
     pub(super) observed: Option<IpAddr>,
     /// The port that goes with it.
     pub(super) observed_port: Option<u16>,
+    /// Whether the peer has dialled a name, and so reports that instead of an IP address.
+    pub(super) is_called_by_name: bool,
 }
 
 #[derive(Debug, Default)]

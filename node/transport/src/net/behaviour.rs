@@ -331,7 +331,7 @@ impl Behaviour {
                 rand::Rng::next_u64(&mut rng("instance")),
             ),
         };
-        let reach = reach_of(me, options, relay_client, seed);
+        let reach = reach_of(me, options, guard, relay_client, seed);
         let roster = machines.roster;
         let roster =
             roster.map(|roster| opus_swarm::Behaviour::new(roster, clock, swarm.direct_only()));
@@ -398,6 +398,7 @@ fn spread_of(
 fn reach_of(
     me: PeerId,
     options: &NetOptions,
+    guard: &Guard,
     relay_client: Option<relay::client::Behaviour>,
     seed: &Seed,
 ) -> Reach {
@@ -408,7 +409,7 @@ fn reach_of(
             .into(),
         mdns: options.mdns.then(|| local_discovery(me)).flatten().into(),
         autonat: (options.autonat_client || options.autonat_server)
-            .then(|| Quiet::new(autonat_of(me, options)))
+            .then(|| Quiet::new(autonat_of(me, options, guard)))
             .into(),
         autonat_v2: options
             .autonat_server
@@ -448,13 +449,13 @@ fn connection_limits_of(options: &NetOptions) -> connection_limits::ConnectionLi
         .with_max_established_per_peer(Some(6))
 }
 
-fn autonat_of(me: PeerId, options: &NetOptions) -> Corrected<DirectedTests> {
+fn autonat_of(me: PeerId, options: &NetOptions, guard: &Guard) -> Corrected<DirectedTests> {
     let quota = if options.autonat_server {
         DIAL_BACKS_PER_S
     } else {
         0
     };
-    DirectedTests::autonat(me, quota)
+    DirectedTests::autonat(me, quota, guard.clone())
 }
 
 /// libp2p's client accepts up to ten circuits at once, but passes on only one in each poll.

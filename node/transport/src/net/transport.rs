@@ -35,14 +35,17 @@ use super::{
     addr::{Policy, ip_of, is_global, is_name, peer_of, without_peer},
     circuit_dials::CircuitDials,
     connections::{Connections, Dial},
-    contacts::DialledHosts,
+    contacts::{DialledHosts, ResolvedPeers},
     limits::Lists,
     quic::{QuicOptions, QuicSettings, QuicTransport},
     security::Security,
     shared_port::{SharedPort, fallback_of},
     tls::Tls,
 };
-use crate::traffic::{Ports, Traffic, metered};
+use crate::{
+    task::lock,
+    traffic::{Ports, Traffic, metered},
+};
 
 mod names;
 
@@ -57,6 +60,8 @@ tokio::task_local! {
     /// Set during a dial to an address from the configuration. The dial may resolve a name, and the
     /// guard below DNS sees only the resolved address.
     static CONFIGURED: ();
+    /// Set during a dial to a name.
+    static NAMED: ();
 }
 
 /// Address rules and the meter, shared by the transports and the node, which changes them while
@@ -66,6 +71,7 @@ pub struct Guard {
     rules: Arc<Mutex<Rules>>,
     traffic: Traffic,
     dialled: Arc<Mutex<DialledHosts>>,
+    resolved: Arc<Mutex<ResolvedPeers>>,
     shared_port: SharedPort,
 }
 
@@ -92,6 +98,7 @@ impl Guard {
             rules: Arc::new(Mutex::new(rules)),
             traffic: Traffic::default(),
             dialled: Arc::default(),
+            resolved: Arc::default(),
             shared_port: SharedPort::default(),
         }
     }
@@ -129,6 +136,11 @@ impl Guard {
     /// The public hosts that this node has recently dialled from its listening ports.
     pub fn dialled_hosts(&self) -> MutexGuard<'_, DialledHosts> {
         self.dialled.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Replaces a name in the `address` of a connection to `peer` by the IP address that answered.
+    pub fn resolve(&self, peer: &PeerId, address: &Multiaddr) -> Multiaddr {
+        lock(&self.resolved).resolve(peer, address)
     }
 
     /// The entrance for connections that arrive at a gateway's port.
@@ -352,9 +364,22 @@ impl Marked {
         address: Multiaddr,
         opts: DialOpts,
     ) -> Result<Dial, TransportError<io::Error>> {
-        if is_name(&address) && self.resolvers.is_stale() {
+        if !is_name(&address) {
+            return self.dial_marked(address, opts);
+        }
+
+        if self.resolvers.is_stale() {
             self.inner = self.resolvers.read();
         }
+        let dial = NAMED.sync_scope((), || self.dial_marked(address, opts))?;
+        Ok(NAMED.scope((), dial).boxed())
+    }
+
+    fn dial_marked(
+        &mut self,
+        address: Multiaddr,
+        opts: DialOpts,
+    ) -> Result<Dial, TransportError<io::Error>> {
         if !self.guard.is_configured(&address) {
             return self.inner.dial(address, opts);
         }
@@ -377,6 +402,7 @@ impl Guarded {
         }
         let (traffic, ports) = (self.guard.traffic.clone(), self.ports.clone());
         let is_configured = CONFIGURED.try_with(|()| ()).is_ok();
+        let resolved = NAMED.try_with(|()| Arc::clone(&self.guard.resolved)).ok();
         let checked = async move {
             let route = traffic.route_of(&address);
             let is_costly = route.transport == Quic && route.zone != Zone::Loopback;
@@ -399,6 +425,9 @@ impl Guarded {
                 return Err(io::Error::other(Refused::OtherPeer(address)));
             }
             if lists.admit(peer, &address) {
+                if let Some(resolved) = resolved {
+                    lock(&resolved).insert(peer, &address);
+                }
                 return Ok((peer, muxer));
             }
             Err(io::Error::other(Refused::Listed(address)))

@@ -9,7 +9,7 @@ use libp2p::{
 };
 use opus_core::{Rng, Time};
 use opus_transport::net::addr::{
-    Reach, Stack, block_of, ip_of, is_global, is_name, port_of, reach_of, without_peer,
+    Reach, Stack, block_of, ip_of, is_global, port_of, reach_of, without_peer,
 };
 use rand::seq::{IteratorRandom, SliceRandom};
 
@@ -167,16 +167,20 @@ fn possible(ctx: &RuntimeCtx) -> Vec<ReachTest> {
             continue;
         };
         let observed = state.direct().filter_map(|end| end.observed);
-        let Some(own) = observed.filter(|own| own.is_ipv6() == ip.is_ipv6()).last() else {
+        let own = observed.filter(|own| own.is_ipv6() == ip.is_ipv6()).last();
+        if own.is_none() && !state.direct().any(|end| end.is_called_by_name) {
             continue;
-        };
+        }
+
+        let is_untranslated =
+            own.map_or(!untranslated.is_empty(), |own| untranslated.contains(&own));
         for &stack in stacks.iter().filter(|it| it.is_v6 == ip.is_ipv6()) {
             tests.push(ReachTest {
                 server,
                 stack,
                 block: block_of(ip),
-                is_nearby: block_of(ip) == block_of(own),
-                is_stranger: untranslated.contains(&own) || !dialled.contains(ip, stack),
+                is_nearby: own.is_some_and(|own| block_of(ip) == block_of(own)),
+                is_stranger: is_untranslated || !dialled.contains(ip, stack),
             });
         }
     }
@@ -227,25 +231,19 @@ fn connect(ctx: &mut RuntimeCtx, is_v6: bool, rng: &mut Rng) -> bool {
     ctx.swarm.dial(opts.addresses(addresses).build()).is_ok()
 }
 
-/// The public address of a connection's remote end. libp2p does not report how it resolved a name,
-/// so the peer's own address stands in.
+/// The public address of a connection's remote end.
 fn remote(ctx: &RuntimeCtx, peer: &PeerId, end: &PeerConnection) -> Option<Multiaddr> {
-    if !is_name(&end.address) {
-        return is_global(&end.address).then(|| end.address.clone());
-    }
-    let is_v6 = end.observed?.is_ipv6();
-    let mut known = ctx.book().addresses(peer).into_iter().filter(is_global);
-    let ip = ip_of(&known.find(|at| Stack::of(at).is_some_and(|it| it.is_v6 == is_v6))?)?;
-    end.address.replace(0, |_| Some(ip.into()))
+    Some(ctx.guard.resolve(peer, &end.address)).filter(is_global)
 }
 
 /// Whether `ip` belongs to this node. Two peers must observe it, or one if there is only one
 /// observer for that address family. The check is needed because a server can claim any address.
+/// Peers that have dialled a name observe none, so the test itself has to do.
 fn is_own(ip: IpAddr, observed: &BTreeMap<IpAddr, usize>) -> bool {
     let family = observed
         .iter()
         .filter(|(other, _)| other.is_ipv4() == ip.is_ipv4());
     let observers: usize = family.map(|(_, peers)| *peers).sum();
     let peers = observed.get(&ip).copied().unwrap_or(0);
-    peers > 0 && peers >= observers.min(2)
+    peers >= observers.min(2)
 }

@@ -134,6 +134,7 @@ impl Core {
             route: (!end.is_relayed()).then(|| traffic.route_of(end.get_remote_address())),
             observed: None,
             observed_port: None,
+            is_called_by_name: false,
         };
         self.ctx.peers.insert(peer, connection, end);
         self.addresses.refresh_seclusion(&mut self.ctx);
@@ -295,6 +296,7 @@ impl Core {
                 let observed = Some(&info.observed_addr).filter(|_| !end.is_relayed);
                 end.observed = observed.filter(|at| is_global(at)).and_then(ip_of);
                 end.observed_port = observed.and_then(addr::port_of);
+                end.is_called_by_name = observed.is_some_and(addr::is_name);
                 if !end.is_relayed && !is_global(&end.address) {
                     source = AddressSource::Local;
                 }

@@ -17,14 +17,15 @@ use libp2p::{
 };
 
 use super::{Corrected, Correction, Output, ShownListeners};
-use crate::net::addr::is_global;
+use crate::net::{addr::is_global, transport::Guard};
 
 /// libp2p starts tests only by its timer, so a requested test waits up to this long.
 const TICK: Duration = Duration::from_secs(1);
 
 /// The next test of the client, and the connections of the server.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct DirectedTests {
+    guard: Guard,
     next_server: Option<PeerId>,
     shown: ShownListeners,
     /// Direct connections over public addresses. Ids ascend with time.
@@ -35,7 +36,7 @@ pub struct DirectedTests {
 
 impl DirectedTests {
     /// Client and server of the node `me`.
-    pub fn autonat(me: PeerId, dial_backs_per_s: usize) -> Corrected<Self> {
+    pub fn autonat(me: PeerId, dial_backs_per_s: usize, guard: Guard) -> Corrected<Self> {
         let config = Config {
             boot_delay: TICK,
             retry_interval: TICK,
@@ -47,7 +48,14 @@ impl DirectedTests {
             throttle_clients_peer_max: 1,
             ..Config::default()
         };
-        Corrected::new(Behaviour::new(me, config), Self::default())
+        let correction = Self {
+            guard,
+            next_server: None,
+            shown: ShownListeners::default(),
+            connections: BTreeMap::new(),
+            dials: Vec::new(),
+        };
+        Corrected::new(Behaviour::new(me, config), correction)
     }
 }
 
@@ -76,10 +84,12 @@ impl Correction for DirectedTests {
         match event {
             FromSwarm::ConnectionEstablished(up) => {
                 self.dials.retain(|id| *id != up.connection_id);
-                let end = up.endpoint;
+
+                // libp2p's server refuses to test a node that it has dialled by name.
+                let mut end = up.endpoint.clone();
+                end.set_remote_address(self.guard.resolve(&up.peer_id, end.get_remote_address()));
                 if !end.is_relayed() && is_global(end.get_remote_address()) {
-                    let connection = (up.peer_id, end.clone());
-                    self.connections.insert(up.connection_id, connection);
+                    self.connections.insert(up.connection_id, (up.peer_id, end));
                 }
                 true
             }
