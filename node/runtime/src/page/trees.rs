@@ -184,6 +184,7 @@ mod tests {
     fn application_shows_its_partners() {
         let mut overview = Overview::default();
         overview.apps.push(AppOverview {
+            takes_part: true,
             partners: vec![PartnerLine::new("12D3KooWother".to_owned(), 3 << 20, 0)],
             ..AppOverview::default()
         });
