@@ -107,7 +107,7 @@ async fn dicast_shows_the_hierarchy_and_rejects_unknown_keys() {
         row.starts_with("0      0      1 ") && row.ends_with(&peer),
         "{parts}"
     );
-    let status = bench.text("--socket n/s status").await;
+    let status = bench.text("--socket n/s status --all").await;
     assert!(status.contains("  nodes    1, as of "), "{status}");
     for (line, expected) in [
         ("dicast weather", "the built-in keys are nodes, "),

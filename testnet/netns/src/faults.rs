@@ -52,8 +52,8 @@ impl Internet {
             ),
             Fault::NoUdp => "meta l4proto udp drop".to_owned(),
             Fault::NoTcp => "meta l4proto tcp drop".to_owned(),
-            // Without the counter, nft 1.0.6 merges the two comparisons into a wrong one.
-            Fault::OnlyPort(port) => format!("th sport != {port} counter th dport != {port} drop"),
+            // nft 1.0.6 merges two plain comparisons into a wrong one, so the second has a set.
+            Fault::OnlyPort(port) => format!("th sport != {port} th dport != {{ 0, {port} }} drop"),
             Fault::NoV6 => "meta nfproto ipv6 drop".to_owned(),
             Fault::Mtu(bytes) => return found.set_mtu(site, bytes),
             Fault::SilentMtu(bytes) => {
