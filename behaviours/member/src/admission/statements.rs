@@ -54,8 +54,13 @@ impl Admission {
 
         self.verify(now_s, &statement)?;
         let key = statement.key();
+        let may_return = key.kind == ClaimKind::Profile && !self.machine(key.node).is_current();
         self.roster.insert(statement, from)?;
         self.act_on(key);
+
+        if may_return {
+            self.rename_if_taken(key.node);
+        }
         Ok(())
     }
 
@@ -206,13 +211,7 @@ impl Admission {
             return;
         }
 
-        let current = self
-            .machines()
-            .into_iter()
-            .filter(MachineRecord::is_current);
-        let mut taken: BTreeSet<_> = current
-            .filter_map(|machine| Some(names::folded(&machine.name?)))
-            .collect();
+        let mut taken = taken_names(&self.machines());
         for guest in unannounced {
             let name = self.name_for(&guest, &mut taken);
             let claim = Claim::Invited {
@@ -332,12 +331,37 @@ impl Admission {
     }
 
     fn has_announced(&self, node: NodeId) -> bool {
-        let key = StatementKey {
+        self.announcement(node).is_some()
+    }
+
+    /// This inviter's statement that it has admitted or confirmed `node`.
+    fn announcement(&self, node: NodeId) -> Option<&Statement> {
+        self.roster.get(StatementKey {
             node,
             kind: ClaimKind::Invited,
             detail: self.me.0,
+        })
+    }
+
+    /// Numbers the name of a returning guest, if another machine has got it in the meantime.
+    fn rename_if_taken(&mut self, node: NodeId) {
+        let Some(Claim::Invited { code, at_s, .. }) = self.announcement(node).map(|own| &own.claim)
+        else {
+            return;
         };
-        self.roster.get(key).is_some()
+
+        let machines = self.machines();
+        let returned = machines.iter().find(|machine| machine.node == node);
+        let shared = returned.filter(|machine| machine.is_name_shared);
+        if let Some(name) = shared.and_then(|machine| machine.name.as_deref()) {
+            let claim = Claim::Invited {
+                inviter: self.me,
+                name: names::free_name(name, false, &taken_names(&machines)),
+                code: code.clone(),
+                at_s: at_s.saturating_add(1),
+            };
+            self.state(node, claim);
+        }
     }
 
     /// A guest that has a name keeps it, unless its code has another label.
@@ -362,4 +386,11 @@ impl Admission {
         }
         name
     }
+}
+
+fn taken_names(machines: &[MachineRecord]) -> BTreeSet<String> {
+    let current = machines.iter().filter(|machine| machine.is_current());
+    current
+        .filter_map(|machine| machine.name.as_deref().map(names::folded))
+        .collect()
 }

@@ -84,6 +84,19 @@ fn labels_become_unique_names_at_all_members() {
 }
 
 #[test]
+fn returning_machine_gets_a_number_if_its_name_is_taken() {
+    let mut host = inviter(1);
+    let mut old = named(2, "laptop", &mut host);
+    old.1.leave(5);
+    pass_on(&mut old, &mut host);
+    named(3, "laptop", &mut host);
+
+    compare(&mut old, &mut host);
+    let names = [2, 3].map(|number| name(&old, number).unwrap());
+    assert_eq!(names, ["laptop-2", "laptop"]);
+}
+
+#[test]
 fn host_name_is_stated_only_without_a_name() {
     let mut host = inviter(1);
     let laptop = named(2, "laptop", &mut host);

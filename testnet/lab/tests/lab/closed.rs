@@ -278,6 +278,10 @@ async fn assert_town_lists_its_machines(homes: u32) {
     };
     let config = LabConfig::town(town, Seed::new(test_seed(4))).unwrap();
     let (mut lab, _dir) = start_with(config, homes).await;
+    for home in 1..lab.len() {
+        lab.restart(home).unwrap();
+    }
+
     let began = Instant::now();
     while count(&lab, Membership::Member) < lab.len() {
         assert!(
