@@ -111,6 +111,8 @@ impl Complete {
         if is_new {
             let mut file = SharedFile::new(now, note.first, note.bytes);
             file.began = before(now, note.age);
+            // The replacement starts the sinks, and a closed file is not owed to later ones.
+            file.closed = note.closed_for.map(|age| before(now, age));
             file.previous = note
                 .previous_age
                 .map(|earlier| SendTime { at: now, earlier });

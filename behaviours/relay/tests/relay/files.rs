@@ -176,6 +176,32 @@ fn late_node_gets_the_file_from_its_first_frame() {
     assert_whole_at(&net, MEMBERS, LONG);
 }
 
+#[test]
+fn node_that_joins_after_a_file_gets_only_the_next_one() {
+    for (frames, pause) in [(SHORT, 0), (SHORT, 3_000), (LONG, 0), (LONG, 3_000)] {
+        let mut net = network();
+        net.kill(5);
+        net.start(&TREE, 1..5);
+        publish(&mut net, frames);
+        net.run_for(ms(10_000));
+        assert!(!file(&net, 0).is_open);
+
+        let start = SinkStart {
+            since: net.now,
+            ..SinkStart::default()
+        };
+        join_late(&mut net, start);
+        net.run_for(ms(pause));
+        assert!(net.numbers(5).is_empty(), "{frames}, {pause}");
+
+        begin(&mut net, frames);
+        send(&mut net, frames..2 * frames, 2 * frames);
+        net.run_for(ms(20_000));
+        let expected = (range(frames..2 * frames), 0);
+        assert_eq!((net.numbers(5), net.gaps(5)), expected, "{frames}, {pause}");
+    }
+}
+
 /// Lets the restarted node 5 join below node 2, with a sink that starts at `start`.
 fn join_late(net: &mut Net, start: SinkStart) {
     net.restart(5);
