@@ -344,6 +344,20 @@ fn damaged_messages_change_no_name_and_expel_no_node() {
 }
 
 #[test]
+#[ignore = "long: 300 members"]
+fn three_hundred_homes_agree_within_twenty_seconds_and_then_send_nothing() {
+    let mut net = TestNet::linked(301, |_| SERVER);
+    net.assert_all_agree();
+
+    let messages = net.messages;
+    net.run_for(10 * SECOND);
+    assert_eq!(net.messages, messages);
+
+    net.members[7].is_silent = true;
+    assert_eq!(net.call(&[SERVER, 300]), [[7], [7]]);
+}
+
+#[test]
 #[ignore = "slow"]
 fn sixty_homes_cost_their_server_a_bounded_upload() {
     let mut net = TestNet::linked(61, |_| SERVER);
