@@ -38,6 +38,9 @@ pub struct Content {
     /// The options that an update must repeat, such as `--spa`. Released nodes drop them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub options: Vec<String>,
+    /// The `HOST:PORT` of each HTTPS server that a component may call, in lower case.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allow: Vec<String>,
 }
 
 /// A node's permit to serve a private hosted service.
@@ -98,6 +101,7 @@ impl Content {
             node,
             hosts: Vec::new(),
             options: Vec::new(),
+            allow: Vec::new(),
         }
     }
 

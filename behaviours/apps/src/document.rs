@@ -113,6 +113,8 @@ struct Document {
     access: Option<AccessTable>,
     #[serde(skip_serializing_if = "Option::is_none")]
     content: Option<Box<Content>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<Box<crate::State>>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -207,6 +209,7 @@ impl TryFrom<Document> for Spec {
                 .transpose()?,
             delivery: None,
             content: document.content,
+            state: document.state,
             revoked: document
                 .access
                 .as_ref()
@@ -244,6 +247,7 @@ impl From<Spec> for Document {
             delivery: spec.delivery.map(DeliveryTable::from),
             access: spec.access.map(|it| AccessTable::new(it, spec.revoked)),
             content: spec.content,
+            state: spec.state,
         }
     }
 }

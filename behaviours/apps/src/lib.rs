@@ -25,6 +25,7 @@ mod permit;
 mod signature;
 mod signed;
 mod spec;
+mod state;
 
 pub use opus_model::availability::Consistency;
 
@@ -43,6 +44,10 @@ pub use self::{
     spec::{
         AppKind, Component, DEADLINE_MS_DEFAULT, KNOB_MILLI_DEFAULT, KNOB_MILLI_MULTI_SENDER,
         LATENCY_MS_DEFAULT, ROWS_MAX, Region, Sla, Spec,
+    },
+    state::{
+        STATE_BYTES_DEFAULT, STATE_BYTES_MAX, STATE_FORMER_MAX, STATE_GENERATION_MAX,
+        STATE_HOSTS_MAX, State, StateRight, state_right, store_name,
     },
 };
 

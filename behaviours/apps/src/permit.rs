@@ -218,9 +218,12 @@ impl Permit {
             return Err(PermitError::OtherRole(self.claim.role));
         }
         self.claim.check_current(&app.spec, now_s)?;
-        let message = self.message(&app.spec.name, network);
-        let is_signed = is_signed(app.signed.owner(), &message, &self.signature);
+        let is_signed = self.is_signed_by(app.signed.owner(), &app.spec.name, network);
         is_signed.then_some(()).ok_or(PermitError::Signature)
+    }
+
+    pub(crate) fn is_signed_by(&self, owner: &[u8; 32], name: &str, network: &str) -> bool {
+        is_signed(owner, &self.message(name, network), &self.signature)
     }
 
     fn fields(&self) -> Vec<u8> {

@@ -19,6 +19,7 @@ use crate::{
     delivery::Delivery,
     error::{SpecError, check_range},
     grant::SignedGrant,
+    state::State,
 };
 
 mod curve;
@@ -70,6 +71,8 @@ pub struct Spec {
     /// The files of a hosted service. Its component is then the manifest's digest as a native
     /// program, for which released nodes count demand, and which they cannot start.
     pub content: Option<Box<Content>>,
+    /// The replicated store. Released tools drop this table, so its absence changes no store.
+    pub state: Option<Box<State>>,
 }
 
 /// Communication pattern of an application.
@@ -290,6 +293,7 @@ impl Spec {
             access: None,
             revoked: BTreeSet::new(),
             content: None,
+            state: None,
         };
         spec.check()?;
         Ok(spec)
@@ -325,6 +329,7 @@ impl Spec {
         self.check_components()?;
         self.check_regions()?;
         self.delivery.as_ref().map_or(Ok(()), Delivery::check)?;
+        self.state.as_deref().map_or(Ok(()), State::check)?;
         self.sla.check()?;
         self.check_access()?;
         self.check_sender_copies()

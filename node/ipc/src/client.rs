@@ -23,6 +23,7 @@ mod sealed;
 mod send;
 mod sender;
 mod spec;
+mod state;
 mod tracker;
 
 use std::{

@@ -27,6 +27,7 @@ pub mod relay;
 pub mod replicas;
 pub mod route;
 pub mod shares;
+pub mod state;
 pub mod survey;
 pub mod url;
 pub mod usage;

@@ -250,6 +250,15 @@ macro_rules! for_each_added_method {
             NetworkAmend, "network.amend", Admin, NetworkAmend, Reply<Empty>;
             NodeFind, "node.find", App, NodeFind, Reply<FoundNode>;
             NodeRunning, "node.running", App, Empty, Reply<RunningApps>;
+            StateGet, "state.get", Component, StateGet, Reply<StateValues>;
+            StateList, "state.list", Component, StateList, Reply<StateKeys>;
+            StateCommit, "state.commit", Component, StateCommit, Reply<StateCommitted>;
+            StateShow, "state.show", Component, StateShow, Reply<StateView>;
+            StateSecrets, "state.secrets", Component, StateShow, Reply<StateSecrets>;
+            StateSetSecret, "state.set_secret", App, StateSetSecret, Reply<Empty>;
+            StateExport, "state.export", App, StateExport, Reply<StatePage>;
+            StatePrepare, "state.prepare", App, StatePrepare, Reply<Empty>;
+            StateLoad, "state.load", App, StateLoad, Reply<Empty>;
         }
     };
 }

@@ -259,7 +259,7 @@ impl Client {
         open_tunnel(dial.dial().await.map_err(no_node)?, &hello, method, params).await
     }
 
-    async fn call_added<P: Body, A: Body>(
+    pub(super) async fn call_added<P: Body, A: Body>(
         &self,
         method: AddedMethod,
         params: &P,

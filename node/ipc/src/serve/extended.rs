@@ -17,6 +17,11 @@ use crate::{
         network::{NetworkUpdate, NetworkView},
         refresh::{AppRefresh, Refreshed},
         relay::RelayStatus,
+        state::{
+            StateCommit, StateCommitted, StateExport, StateGet, StateKeys, StateList, StateLoad,
+            StatePage, StatePrepare, StateSecrets, StateSetSecret, StateShow, StateValues,
+            StateView,
+        },
         survey::{NodePing, OverlayTree, Pinged},
     },
     method::{AddedMethod, Method, for_each_added_method},
@@ -122,6 +127,14 @@ impl Extended {
             Self::ContentShow(params, _) => params.app.as_deref(),
             Self::AppRefresh(params, _) => Some(&params.app),
             Self::OverlayTree(params, _) | Self::CrowdShow(params, _) => Some(&params.app),
+            Self::StateGet(params, _) => Some(&params.app),
+            Self::StateList(params, _) => Some(&params.app),
+            Self::StateCommit(params, _) => Some(&params.app),
+            Self::StateSetSecret(params, _) => Some(&params.app),
+            Self::StateExport(params, _) => Some(&params.app),
+            Self::StatePrepare(params, _) => Some(&params.app),
+            Self::StateLoad(params, _) => Some(&params.app),
+            Self::StateShow(params, _) | Self::StateSecrets(params, _) => Some(&params.app),
             Self::FramesSend(..)
             | Self::BeginFile(..)
             | Self::MembershipWatch(..)

@@ -1,0 +1,61 @@
+//! The methods of the feature `state`.
+
+use super::{CallError, Client};
+use crate::{
+    message::{
+        Empty,
+        state::{
+            StateCommit, StateCommitted, StateExport, StateGet, StateKeys, StateList, StateLoad,
+            StatePage, StatePrepare, StateSecrets, StateSetSecret, StateShow, StateValues,
+            StateView,
+        },
+    },
+    method::AddedMethod,
+};
+
+impl Client {
+    /// Reads keys of a store.
+    pub async fn state_get(&self, params: &StateGet) -> Result<StateValues, CallError> {
+        self.call_added(AddedMethod::StateGet, params).await
+    }
+
+    /// Returns a page of the keys of a store.
+    pub async fn state_list(&self, params: &StateList) -> Result<StateKeys, CallError> {
+        self.call_added(AddedMethod::StateList, params).await
+    }
+
+    /// Changes a store atomically. Only after the code `deadline` may a failed one take effect.
+    pub async fn state_commit(&self, params: &StateCommit) -> Result<StateCommitted, CallError> {
+        self.call_added(AddedMethod::StateCommit, params).await
+    }
+
+    /// Returns the size and the hosts of a store.
+    pub async fn state_show(&self, params: &StateShow) -> Result<StateView, CallError> {
+        self.call_added(AddedMethod::StateShow, params).await
+    }
+
+    /// Returns the secrets of a store. For its owner and its component.
+    pub async fn state_secrets(&self, params: &StateShow) -> Result<StateSecrets, CallError> {
+        self.call_added(AddedMethod::StateSecrets, params).await
+    }
+
+    /// Sets or deletes a secret. For the owner.
+    pub async fn state_set_secret(&self, params: &StateSetSecret) -> Result<Empty, CallError> {
+        self.call_added(AddedMethod::StateSetSecret, params).await
+    }
+
+    /// Returns a page of an export. For the owner.
+    pub async fn state_export(&self, params: &StateExport) -> Result<StatePage, CallError> {
+        self.call_added(AddedMethod::StateExport, params).await
+    }
+
+    /// Checks the hosts of a new spec, and may found its store. For the owner.
+    pub async fn state_prepare(&self, params: &StatePrepare) -> Result<Empty, CallError> {
+        self.call_added(AddedMethod::StatePrepare, params).await
+    }
+
+    /// Adds entries to a store that this node has just founded. For the owner.
+    pub async fn state_load(&self, params: &StateLoad) -> Result<Empty, CallError> {
+        self.call_added(AddedMethod::StateLoad, params).await
+    }
+}
