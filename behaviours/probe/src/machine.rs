@@ -414,7 +414,7 @@ impl Machine for Probe {
             Input::Command(Command::Frames { peer, frames }) => self.on_frames(now, peer, frames),
             Input::Command(Command::Transport { peer, sample }) => {
                 if let Some(link) = self.monitor.get_mut(peer) {
-                    link.on_transport(sample);
+                    link.on_transport(now, sample);
                 }
             }
             Input::Command(Command::Clock(epoch)) => self.on_clock(now, epoch),

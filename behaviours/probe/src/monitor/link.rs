@@ -84,6 +84,8 @@ pub(crate) struct ProbeReply {
 pub(crate) struct MonitoredLink {
     pairs: Pairs,
     losses: Losses,
+    /// Start of `losses`. Outcomes of earlier sends arrive for seconds, and do not count.
+    losses_since: Time,
     delays: Delays,
     /// Cached quantiles of `delays`.
     rtt: Option<Quantiles>,
@@ -147,10 +149,13 @@ impl MonitoredLink {
         }
     }
 
-    pub(crate) fn on_transport(&mut self, sample: Option<TransportSample>) {
+    pub(crate) fn on_transport(&mut self, now: Time, sample: Option<TransportSample>) {
         // The history belongs to another connection, or would keep a detour for half an hour.
+        // Open pairs are part of it: they had too little slack, and one lost pair in a fresh
+        // history would mean an outage above 0.1 % for minutes.
         if sample.is_some() && (self.transport.is_none() || self.losses.is_mended()) {
             self.losses = Losses::default();
+            self.losses_since = now;
         }
 
         self.transport = sample.map(|sample| TransportHistory::after(self.transport, sample));
@@ -220,7 +225,9 @@ impl MonitoredLink {
         if acks.sent == 0 {
             return;
         }
-        self.losses.count_acks(now, acks, prior);
+        if sent_at >= self.losses_since {
+            self.losses.count_acks(now, acks, prior);
+        }
         let sent_at = sent_at.min(now);
         self.slots.note(clock.slot(sent_at), first);
         if acks.lost < acks.sent {
@@ -250,7 +257,9 @@ impl MonitoredLink {
     pub(crate) fn settle(&mut self, now: Time, clock: SharedClock) {
         while let Some(outcome) = self.pairs.next_outcome(now) {
             let [first, second] = outcome.through;
-            self.losses.count_pair(now, first, second);
+            if outcome.sent_at >= self.losses_since {
+                self.losses.count_pair(now, first, second);
+            }
             self.slots.note(clock.slot(outcome.sent_at), first);
         }
     }

@@ -352,3 +352,39 @@ fn repairs_of_a_measuring_transport_are_no_outage() {
         "{measured:?}"
     );
 }
+
+#[test]
+fn probes_from_before_a_measuring_transport_are_no_outage() {
+    let sampled_at = Time::from_millis(5_300);
+    let sample = Some(crate::TransportSample {
+        rtt: Duration::from_millis(20),
+        loss: 0.0,
+    });
+
+    // The former connection takes its last probes with it, or they queue behind the first frames.
+    for fault in [LinkFault::Lose, LinkFault::Late(Duration::from_millis(400))] {
+        let mut net = monitoring(3);
+        net.set_fault(move |now, _, to, _| {
+            if to == id(2) && (Time::from_secs(5)..sampled_at).contains(&now) {
+                fault
+            } else {
+                LinkFault::Deliver
+            }
+        });
+
+        net.run_until(sampled_at);
+        net.command(
+            id(0),
+            Command::Transport {
+                peer: id(2),
+                sample,
+            },
+        );
+        net.run_for(Duration::from_secs(15));
+
+        let [measured, probed] =
+            [0, 1].map(|from| net.machine(id(from)).estimate(id(2)).unwrap().planned);
+        assert!(probed.outage > 0.01, "{fault:?}: {probed:?}");
+        assert!(measured.outage < 1e-4, "{fault:?}: {measured:?}");
+    }
+}
