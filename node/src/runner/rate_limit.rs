@@ -1,5 +1,5 @@
-//! Rate limit on a component's requests, which take time in the node's loop. Frame transfers are
-//! exempt.
+//! Rate limit on a component's requests, which take time in the node's loop. Frame transfers and
+//! calls to the store are exempt.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -17,6 +17,10 @@ const REQUESTS_BURST: u32 = 200;
 
 /// Suggested retry delay, milliseconds.
 const RETRY_MS: u64 = 100;
+
+/// A component's calls to its store, whose own bounded queue holds them back.
+pub(super) const STORE_METHODS: [&str; 4] =
+    ["state.get", "state.list", "state.commit", "state.secrets"];
 
 /// Wraps the node's service with the rate limit of one component.
 pub(super) struct RateLimited {
@@ -59,7 +63,9 @@ impl Service for RateLimited {
     }
 
     fn call_extended(&self, conn: &Arc<Conn>, request: Extended) {
-        if matches!(request, Extended::FramesSend(..)) || self.admits() {
+        let is_exempt =
+            matches!(request, Extended::FramesSend(..)) || STORE_METHODS.contains(&request.name());
+        if is_exempt || self.admits() {
             return self.service.call_extended(conn, request);
         }
         request.refuse(too_many());
@@ -85,7 +91,10 @@ mod tests {
     use opus_core::NodeId;
     use opus_ipc::{
         client::{self, Client, Local},
-        message::{AppDetach, Empty, FramesFlush},
+        message::{
+            AppDetach, Empty, FramesFlush,
+            state::{STATE_FEATURE, StateGet, StateValues},
+        },
         serve::{About, Peer, Server},
     };
 
@@ -107,6 +116,16 @@ mod tests {
                 other => other.refuse(Fault::new(Code::Unsupported, "not asked for")),
             }
         }
+
+        fn call_extended(&self, _: &Arc<Conn>, request: Extended) {
+            if let Extended::StateGet(_, reply) = request {
+                reply.ok(&StateValues::default());
+            }
+        }
+
+        fn added_features(&self) -> &'static [&'static str] {
+            &[STATE_FEATURE]
+        }
     }
 
     /// Sends `requests` requests, and returns how many succeed.
@@ -120,7 +139,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn limits_requests_but_not_frame_transfers() {
+    async fn limits_requests_but_not_frames_or_the_store() {
         let about = About {
             node: "12D3KooW".to_owned(),
             id: NodeId([1; 32]),
@@ -137,6 +156,8 @@ mod tests {
         for _ in 0..250 {
             let flush = FramesFlush { att: 1, flow: None };
             client.call(&flush).await.unwrap();
+            let read = StateGet::new("ticker", Vec::new());
+            client.state_get(&read).await.unwrap();
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(answered(&client, 250).await, 100);

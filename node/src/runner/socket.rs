@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use opus_apps::{AppRef, ContentKind};
 use opus_ipc::{
-    message::{Code, ContentServing, Fault, Role},
+    message::{Code, ContentServing, Fault, Role, state::CALL_BYTES_MAX},
     serve::{About, Budget, Config, Conn, Extended, Peer, Request, Server, Service},
 };
 use opus_runtime::service::NodeService;
@@ -12,7 +12,7 @@ use tokio::{net::UnixListener, time::sleep};
 
 use super::{
     confine,
-    rate_limit::RateLimited,
+    rate_limit::{RateLimited, STORE_METHODS},
     tenant::{Tenant, WorkSample},
 };
 
@@ -23,6 +23,8 @@ const CONNECTIONS_MAX: usize = 8;
 const HOSTED_FACTOR: u16 = 16;
 /// Maximum bytes that the node buffers for a component.
 const UNSENT_BYTES_MAX: usize = 8 << 20;
+/// Further bytes for a hosted process, whose 32 instances may all wait for a full read of the store.
+const STORE_REPLY_BYTES_MAX: usize = 32 * CALL_BYTES_MAX;
 
 /// The server for one process. `hosted`: the kind of content that it serves.
 pub(super) fn server(
@@ -46,7 +48,8 @@ pub(super) fn server(
         ..Config::default()
     };
     let service = Arc::new(RateLimited::new(service, clock, factor.into()));
-    Server::with(service, about, config, Budget::new(UNSENT_BYTES_MAX))
+    let bytes_max = UNSENT_BYTES_MAX + hosted.map_or(0, |_| STORE_REPLY_BYTES_MAX);
+    Server::with(service, about, config, Budget::new(bytes_max))
 }
 
 /// Accepts connections only from the process of `peer`, regardless of the user.
@@ -120,12 +123,12 @@ fn is_permitted(own: &str, method: &str, app: &str) -> bool {
     match method {
         "content.report" | "content.want" => app == own,
         "tunnel.open" => owner_of(app).is_some_and(|it| owner_of(own) == Some(it)),
-        _ => false,
+        _ => STORE_METHODS.contains(&method) && app == own,
     }
 }
 
 fn denied() -> Fault {
-    let msg = "a hosted application reaches only its content, and the services of its owner";
+    let msg = "a hosted application reaches only its content, its store, and its owner's services";
     Fault::new(Code::Denied, msg)
 }
 
@@ -134,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn guest_reaches_only_its_content_and_its_owners_services() {
+    fn guest_reaches_only_its_content_store_and_owners_services() {
         let own = format!("api.{}", "a".repeat(52));
         let sibling = own.replace("api", "db");
         let foreign = own.replace(".a", ".b");
@@ -142,6 +145,12 @@ mod tests {
             ("content.want", [true, false, false, false]),
             ("tunnel.open", [true, true, false, false]),
             ("content.put", [false; 4]),
+            ("state.get", [true, false, false, false]),
+            ("state.list", [true, false, false, false]),
+            ("state.commit", [true, false, false, false]),
+            ("state.secrets", [true, false, false, false]),
+            ("state.set_secret", [false; 4]),
+            ("state.export", [false; 4]),
         ] {
             let apps = [&own, &sibling, &foreign, "api"];
             assert_eq!(apps.map(|app| is_permitted(&own, method, app)), expected);
