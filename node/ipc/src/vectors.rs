@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::{
     body::{Body, Raw},
-    message::{self, Code, frame, machines},
+    message::{self, Code, frame, machines, state},
     method::for_each_method,
 };
 
@@ -108,6 +108,15 @@ pub const ADDED_TYPES: &[BodyTypes] = &[
     types::<machines::NetworkAmend, message::Empty>("network.amend"),
     types::<machines::NodeFind, machines::FoundNode>("node.find"),
     types::<message::Empty, machines::RunningApps>("node.running"),
+    types::<state::StateGet, state::StateValues>("state.get"),
+    types::<state::StateList, state::StateKeys>("state.list"),
+    types::<state::StateCommit, state::StateCommitted>("state.commit"),
+    types::<state::StateShow, state::StateView>("state.show"),
+    types::<state::StateShow, state::StateSecrets>("state.secrets"),
+    types::<state::StateSetSecret, message::Empty>("state.set_secret"),
+    types::<state::StateExport, state::StatePage>("state.export"),
+    types::<state::StatePrepare, message::Empty>("state.prepare"),
+    types::<state::StateLoad, message::Empty>("state.load"),
 ];
 
 /// Returns the name and content of each file, sorted by name.

@@ -3,11 +3,11 @@
 use super::{CallError, Client};
 use crate::{
     message::{
-        Empty,
+        Code, Empty, Fault,
         state::{
-            StateCommit, StateCommitted, StateExport, StateGet, StateKeys, StateList, StateLoad,
-            StatePage, StatePrepare, StateSecrets, StateSetSecret, StateShow, StateValues,
-            StateView,
+            CALL_KEYS_MAX, StateCommit, StateCommitted, StateExport, StateGet, StateKeys,
+            StateList, StateLoad, StatePage, StatePrepare, StateSecrets, StateSetSecret, StateShow,
+            StateValues, StateView,
         },
     },
     method::AddedMethod,
@@ -16,6 +16,7 @@ use crate::{
 impl Client {
     /// Reads keys of a store.
     pub async fn state_get(&self, params: &StateGet) -> Result<StateValues, CallError> {
+        check_count(params.keys.len(), "keys")?;
         self.call_added(AddedMethod::StateGet, params).await
     }
 
@@ -25,8 +26,21 @@ impl Client {
     }
 
     /// Changes a store atomically. Only after the code `deadline` may a failed one take effect.
+    ///
+    /// A connection that is lost during the call gives `deadline` too, instead of
+    /// [`CallError::Lost`]. That is not transient, so [`retry`](super::retry) cannot commit twice.
     pub async fn state_commit(&self, params: &StateCommit) -> Result<StateCommitted, CallError> {
-        self.call_added(AddedMethod::StateCommit, params).await
+        check_count(params.conditions.len(), "conditions")?;
+        check_count(params.ops.len(), "operations")?;
+
+        match self.call_added(AddedMethod::StateCommit, params).await {
+            Err(lost @ CallError::Lost(_)) => {
+                let msg = format!("{lost}; the write may have taken effect");
+                let fault = Fault::new(Code::Deadline, msg);
+                Err(fault.help("read the keys before you write again").into())
+            }
+            result => result,
+        }
     }
 
     /// Returns the size and the hosts of a store.
@@ -58,4 +72,14 @@ impl Client {
     pub async fn state_load(&self, params: &StateLoad) -> Result<Empty, CallError> {
         self.call_added(AddedMethod::StateLoad, params).await
     }
+}
+
+/// The node checks this too, but it closes the connection at a frame with very many elements.
+fn check_count(count: usize, what: &str) -> Result<(), Fault> {
+    if count <= CALL_KEYS_MAX {
+        return Ok(());
+    }
+
+    let msg = format!("the call has {count} {what}; the limit is {CALL_KEYS_MAX}");
+    Err(Fault::new(Code::TooLarge, msg).help("split it into several calls"))
 }

@@ -1,8 +1,11 @@
 //! Feature `state`: the replicated store of an application.
 
+mod forms;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use self::forms::bytes_or_text;
 use crate::body::{bodies, flag, list};
 
 /// The name of this feature.
@@ -31,6 +34,7 @@ pub struct StateGet {
     pub app: String,
     /// A permit for the store, as bytes or text. By default the node uses a stored one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "bytes_or_text")]
     pub permit: Option<Bytes>,
     /// The bucket. Without one, or if empty, `default`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -70,6 +74,7 @@ pub struct StateList {
     pub app: String,
     /// A permit for the store, as bytes or text. By default the node uses a stored one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "bytes_or_text")]
     pub permit: Option<Bytes>,
     /// The bucket. Without one, or if empty, `default`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -104,6 +109,7 @@ pub struct StateCommit {
     pub app: String,
     /// A permit for the store, as bytes or text. By default the node uses a stored one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "bytes_or_text")]
     pub permit: Option<Bytes>,
     /// The bucket. Without one, or if empty, `default`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -117,7 +123,7 @@ pub struct StateCommit {
 }
 
 /// One change of a key. On the wire: `{op: "set", key, value}` and so on.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "op", rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum StateOp {
@@ -160,6 +166,7 @@ pub struct StateShow {
     pub app: String,
     /// A permit for the store, as bytes or text. By default the node uses a stored one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "bytes_or_text")]
     pub permit: Option<Bytes>,
 }
 
@@ -223,11 +230,13 @@ pub struct StateSetSecret {
     pub app: String,
     /// The owner's permit for this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "bytes_or_text")]
     pub permit: Option<Bytes>,
     /// The name.
     pub name: String,
     /// The value. `None` deletes the secret.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "bytes_or_text")]
     pub value: Option<Bytes>,
 }
 
@@ -239,6 +248,7 @@ pub struct StateExport {
     pub app: String,
     /// The owner's permit for this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "bytes_or_text")]
     pub permit: Option<Bytes>,
     /// The peer id of a host, which then needs no majority.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -286,6 +296,7 @@ pub struct StatePrepare {
     pub app: String,
     /// The owner's permit for this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "bytes_or_text")]
     pub permit: Option<Bytes>,
     /// The CBOR of the unsigned spec that the owner will deploy.
     pub spec: Bytes,
@@ -302,6 +313,7 @@ pub struct StateLoad {
     pub app: String,
     /// The owner's permit for this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "bytes_or_text")]
     pub permit: Option<Bytes>,
     /// The group.
     pub group: u64,

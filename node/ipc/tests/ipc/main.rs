@@ -15,5 +15,6 @@ mod protocol;
 mod python;
 mod released;
 mod sealed;
+mod state;
 mod tunnel;
 mod vectors;
