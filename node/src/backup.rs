@@ -1,11 +1,14 @@
 //! Copies a node into one file and back: its identity, keys, settings and state.
 //!
 //! `archive` is the format, `pack` chooses the files, and `unpack` puts them in place. Moving a
-//! node into the system service uses the same two steps.
+//! node into the system service uses the same two steps. A backup has no stores, since an old
+//! copy must not vote; `export` is the format in which an owner saves one.
 
 mod archive;
+pub(crate) mod export;
 mod pack;
 mod settings;
+mod stores;
 #[cfg(test)]
 mod tests;
 mod unpack;
@@ -19,11 +22,14 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{
     pack::pack,
+    stores::copy_stores,
     unpack::{RestoreMode, VerifiedBackup, free_path},
 };
 
 /// A file in the data directory that makes the next start doubt its membership's state.
 pub(crate) const RESTORED_FILE: &str = "restored";
+/// The directory of the stores, within the data directory.
+pub(crate) const STORES_DIR: &str = "stores";
 /// The keys that commands read from the user's configuration directory. The node never does.
 pub(crate) const KEY_FILES: [&str; 2] = ["network.key", "owner.key"];
 /// The name, or the suffix, of what a restore has replaced.

@@ -54,6 +54,7 @@ mod shares;
 mod show;
 mod slowed;
 mod sources;
+mod state;
 mod status;
 mod subscribe;
 mod ticket;
@@ -180,6 +181,8 @@ fn dispatch(cli: &Cli, output: &mut Output) -> Result<Exit, Failure> {
         Command::Id(args) => identify::id(global, args, output),
         Command::App(args) => apps::app(global, args, output),
         Command::Deploy(args) => blocking(deploy::deploy(global, args, output)),
+        Command::State(args) => state::state(global, args, output),
+        Command::Secret(args) => state::secret(global, args, output),
         Command::Status(args) => blocking(status::status(global, args, output)),
         Command::Peers => blocking(status::peers(global, output)),
         Command::Ping(args) => blocking(ping::ping(global, args, output)),

@@ -1,4 +1,4 @@
-//! Fuzz targets for the daemon's listeners, invitation codes and the rules of sites.
+//! Fuzz targets for the daemon's listeners, invitation codes, the rules of sites and exports.
 //! `testnet/fuzz` runs them.
 
 use hyper::header::{HeaderName, HeaderValue};
@@ -14,6 +14,7 @@ pub const TARGETS: &[Target] = &[
     ("page_request", crate::daemon::fuzz_request),
     ("site_headers", site_headers),
     ("site_redirects", site_redirects),
+    ("state_export", crate::backup::export::fuzz),
 ];
 
 /// Requests whose paths try to leave a header or the site.

@@ -49,10 +49,7 @@ impl<W: Write> ArchiveWriter<W> {
 
     pub(super) fn finish(mut self) -> io::Result<()> {
         self.0.write_all(&[0; 2])?;
-        self.0
-            .inner
-            .write_all(self.0.hasher.finalize().as_bytes())?;
-        self.0.flush()
+        self.0.write_hash()
     }
 }
 
@@ -98,24 +95,36 @@ pub(super) fn read(
         io::copy(&mut content, &mut io::sink()).map_err(unreadable)?;
     }
 
-    let mut rest = Vec::new();
-    from.inner
-        .take(33)
-        .read_to_end(&mut rest)
-        .map_err(unreadable)?;
-    let is_intact = rest == from.hasher.finalize().as_bytes();
+    let is_intact = from.ends_with_hash().map_err(unreadable)?;
     is_intact.then_some(()).ok_or(BackupError::Damaged)
 }
 
-fn array<const N: usize>(from: &mut impl Read) -> io::Result<[u8; N]> {
+pub(super) fn array<const N: usize>(from: &mut impl Read) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     from.read_exact(&mut bytes).map(|()| bytes)
 }
 
 impl<T> Hashed<T> {
-    fn new(inner: T) -> Self {
+    pub(super) fn new(inner: T) -> Self {
         let hasher = blake3::Hasher::new();
         Self { inner, hasher }
+    }
+}
+
+impl<R: Read> Hashed<R> {
+    /// Whether all that remains is the hash of the bytes so far.
+    pub(super) fn ends_with_hash(&mut self) -> io::Result<bool> {
+        let mut rest = Vec::new();
+        (&mut self.inner).take(33).read_to_end(&mut rest)?;
+        Ok(rest == self.hasher.finalize().as_bytes())
+    }
+}
+
+impl<W: Write> Hashed<W> {
+    /// Writes the hash of the bytes so far, and flushes.
+    pub(super) fn write_hash(&mut self) -> io::Result<()> {
+        self.inner.write_all(self.hasher.finalize().as_bytes())?;
+        self.inner.flush()
     }
 }
 

@@ -11,13 +11,13 @@ use opus_config::state::{self, COMPONENTS_DIR};
 use walkdir::WalkDir;
 
 use super::{
-    BackupError, BackupHeader, BackupSummary, KEY_FILES, REPLACED, RESTORED_FILE,
+    BackupError, BackupHeader, BackupSummary, KEY_FILES, REPLACED, RESTORED_FILE, STORES_DIR,
     archive::{ArchiveWriter, MAGIC},
     failed,
 };
 
 /// Parts of the data directory that belong to this run or this machine, without extensions.
-const TRANSIENT: [&str; 8] = [
+const TRANSIENT: [&str; 9] = [
     "lock",
     "socket",
     "run",
@@ -26,6 +26,7 @@ const TRANSIENT: [&str; 8] = [
     "uplink",
     RESTORED_FILE,
     COMPONENTS_DIR,
+    STORES_DIR,
 ];
 /// Larger files in the configuration directory are no settings or keys.
 pub(super) const SETTING_BYTES_MAX: u64 = 1 << 20;

@@ -12,7 +12,8 @@ use opus_keys::{Key, sys};
 use opus_runtime::admission::{FILE_PREFIX, ROSTER_PREFIX};
 
 use super::{
-    BackupError, BackupHeader, KEY_FILES, NodePlaces, REPLACED, RESTORED_FILE, archive, failed,
+    BackupError, BackupHeader, KEY_FILES, NodePlaces, REPLACED, RESTORED_FILE, STORES_DIR, archive,
+    failed,
     pack::{EXTERNAL_PREFIX, SETTING_BYTES_MAX, external_name, is_state},
     settings::{self, OWN_FILE},
 };
@@ -24,7 +25,7 @@ const IDENTITY_ENTRY: &str = "data/identity.key";
 const OWNER_ENTRY: &str = "data/owner.toml";
 /// The content of [`RESTORED_FILE`] if the membership is the machine's own, and not the backup's.
 const KEPT: &[u8] = b"kept";
-const STAGE_PREFIX: &str = ".restore-";
+pub(super) const STAGE_PREFIX: &str = ".restore-";
 
 /// A backup whose checksum and names are valid.
 #[derive(Debug)]
@@ -105,6 +106,13 @@ impl VerifiedBackup {
 
         // Settings come first: state without its network's key would be open to all.
         let mut replaced = self.place_settings(places, mode)?;
+        // The node's own stores stay, since they may be the only copies.
+        let stores = dir.join(STORES_DIR);
+        if stores.exists() && self.differs(IDENTITY_ENTRY, &identity) {
+            let aside = free_path(&dir.join(REPLACED), "-stores");
+            fs::rename(&stores, &aside).map_err(failed("move", &stores))?;
+            replaced.push(aside);
+        }
         replaced.extend(place_state(stage.path(), dir, keeps_membership)?);
         Ok(replaced)
     }

@@ -67,11 +67,11 @@ pub(super) enum AppCommand {
     List,
     /// Grant weight to an application, as the network's authority
     Grant(GrantArgs),
-    /// Print a permit that lets another node send, serve, receive or connect
+    /// Print a permit that lets another node send, serve, receive, connect, read or write
     Permit(PermitArgs),
     /// Void all permits of a node, and cut its connections
     Revoke(RevokeArgs),
-    /// Bar an application from this node, and delete its content here
+    /// Bar an application from this node, and delete its content and its store here
     Ban {
         /// Application, as name or name.owner
         app: String,
@@ -182,8 +182,9 @@ pub(super) struct PermitArgs {
     /// Name or peer id of the node that gets the permit
     #[arg(long, value_name = "PEER")]
     pub(super) node: String,
-    /// Role of that node; connect is for the clients of a private service
-    #[arg(long, ignore_case = true, value_parser = ["send", "serve", "receive", "connect"])]
+    /// Role of that node; connect is for the clients of a private service, read and write for a store
+    #[arg(long, ignore_case = true)]
+    #[arg(value_parser = ["send", "serve", "receive", "connect", "read", "write"])]
     pub(super) role: String,
     /// Key file of the owner
     #[arg(long, value_name = "FILE")]

@@ -29,8 +29,8 @@ use super::{
     executor::blocking,
     exit::{Exit, Failure},
     hosted, limit, market,
-    output::{Output, table, warn},
-    permit, show, tune,
+    output::{Output, note, table, warn},
+    permit, show, state, tune,
     versions::{current_spec, deployed, sign_next, try_to_catch_up, unreadable},
 };
 
@@ -52,7 +52,10 @@ pub(super) fn app(global: &Global, args: &AppArgs, output: &mut Output) -> Resul
         AppCommand::Grant(args) => grant(global, args, output),
         AppCommand::Permit(args) => permit::permit(global, args, output),
         AppCommand::Revoke(args) => blocking(permit::revoke(global, args, output)),
-        AppCommand::Ban { app } => blocking(limit::ban(global, app, true, output)),
+        AppCommand::Ban { app } => blocking(async {
+            state::warn_of_ban(global, app).await;
+            limit::ban(global, app, true, output).await
+        }),
         AppCommand::Unban { app } => blocking(limit::ban(global, app, false, output)),
         AppCommand::Why { app } => blocking(market::why(global, app, output)),
         AppCommand::Show { app } => blocking(show(global, app, output)),
@@ -249,6 +252,7 @@ async fn compare_with_current(client: &Client, signed: &[u8]) {
         if old.is_private() && !new.spec.is_private() {
             warn("this version opens a private service to every node; it lacks access.connect");
         }
+        state::warn_of_update(&old, &new.spec);
         let restored = old.revoked.difference(&new.spec.revoked);
         for &node in restored.filter(|_| new.spec.serial() <= old.serial()) {
             let node = PeerName(node);
@@ -270,12 +274,19 @@ async fn retire(
     let owner = Identity::load(key)?;
     let client = connect(global).await?;
     let mut spec = current_spec(&client, app, &owner, key).await?;
+    let has_store = spec.state.is_some() && !spec.retired;
     spec.retired = true;
     let params = AppRetire {
         signed: sign_next(&client, spec, &owner)?,
         dry_run: dry_run.then_some(true),
     };
     let mut retired = client.call(&params).await?;
+    if has_store {
+        note(
+            "retiring ends the store: it answers no call, not even `state export`, and its hosts \
+             delete it after 7 days",
+        );
+    }
     retired.quote.why = Some("this version retires the application".to_owned());
     deployed(&client, &params.signed, &retired, dry_run, output).await
 }
@@ -292,6 +303,9 @@ async fn show(global: &Global, app: &str, output: &mut Output) -> Result<Exit, F
     let mut document = opus_ipc::json::from_raw(&Raw::of(&view)).map_err(unreadable)?;
     if let (Some(list), Ok(spec)) = (document.pointer_mut("/spec/access/revoked"), spec_in(&view)) {
         *list = json!(show::revoked_names(&spec));
+    }
+    if let (Some(table), Ok(spec)) = (document.pointer_mut("/spec/state"), spec_in(&view)) {
+        *table = json!(spec.state);
     }
     let spec = spec_in(&view).ok().filter(|it| !it.retired);
     if let Some(content) = spec.and_then(|it| it.content) {

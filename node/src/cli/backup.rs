@@ -23,13 +23,14 @@ use super::{
     output::{Output, note, warn},
     service::{self, ServiceChoice},
     sources::sources,
+    state::has_stores,
 };
 use crate::backup::{BackupError, BackupHeader, NodePlaces, RestoreMode, VerifiedBackup, pack};
 
 /// Options of `backup`.
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct BackupArgs {
-    /// The file to write. It contains secret keys
+    /// The file to write. It contains secret keys, but no stores: state export saves those
     file: PathBuf,
 }
 
@@ -58,6 +59,13 @@ pub(super) fn backup(
     let has_network_key = summary.keys.iter().any(|name| name == "network.key");
     if settings.text(keys::NETWORK_KEY.name).is_some() && !has_network_key {
         note("the network's key is not at this machine's default place, so the backup lacks it");
+    }
+    let is_owner = summary.keys.iter().any(|name| name == "owner.key");
+    if is_owner || has_stores(&header.places.data_dir) {
+        note(
+            "the backup leaves out the stores of applications: a restored node fetches them from \
+             their other hosts, and `opus-node state export` saves one",
+        );
     }
     note("the backup is secret, and not encrypted; keep it away from this machine");
 

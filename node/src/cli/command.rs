@@ -27,6 +27,7 @@ use super::{
     resolve::ResolveArgs,
     share::ShareArgs,
     shares::SharesArgs,
+    state::{SecretArgs, StateArgs},
     subscribe::SubscribeArgs,
     usage::UsageArgs,
 };
@@ -97,6 +98,10 @@ pub(super) enum Command {
     Config(ConfigArgs),
     /// Deploy a static site or a wasi:http component, which willing nodes then host
     Deploy(super::deploy::DeployArgs),
+    /// Create, read, change, export or restore the replicated store of a service
+    State(StateArgs),
+    /// Set, delete or list the secrets in a store, which its component gets as variables
+    Secret(SecretArgs),
     /// Create, sign, deploy and inspect applications
     App(AppArgs),
     /// List, pin or forget the short names of applications

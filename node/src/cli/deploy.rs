@@ -1,42 +1,37 @@
 //! `deploy`: makes a folder or a component the next release of a hosted service.
 
+mod allow;
 mod earlier;
-mod warnings;
+mod holders;
+mod report;
+mod spread;
+pub(super) mod warnings;
 
-use std::{collections::BTreeSet, path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, path::PathBuf};
 
 use opus_apps::{
-    Access, Allowed, AppKind, COPIES_MAX, Content, ContentKind, HostPermit, PeerName, PermitClaim,
-    PermitRole, Release, Rollout, Spec,
+    Access, Allowed, AppKind, AppRef, COPIES_MAX, Content, ContentKind, PeerName, Release, Rollout,
+    Spec,
 };
 use opus_content::{Package, PackageOptions, UploadError, set_release, upload};
-use opus_core::NodeId;
 use opus_ipc::{
     client::Client,
     message::{CONTENT_FEATURE, ContentLine, ContentPut},
 };
-use opus_runtime::page::words::Unit;
-use serde_json::json;
-use tokio::time::Instant;
 
-use self::earlier::EarlierState;
+use self::{allow::AllowedServer, earlier::EarlierState, holders::permit_holders};
+pub(super) use self::{holders::permit_store_holders, spread::Spread};
 use super::{
     args::Global,
     connect::{connect, spec_of},
     exit::{Exit, Failure},
     output::{Output, note, warn},
-    owner::{OwnedApp, Owner},
+    owner::{OwnedApp, Owner, succeed_retired},
     share::lookup::require_feature,
+    state::{StoreChange, StoreOptions, StoreWishes, recover_table},
     versions::catch_up,
 };
 
-/// The command gives up after this time without progress. Compiling shows none.
-const STALL_TIMEOUT: Duration = Duration::from_secs(600);
-/// The same while no node lists the holders.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(45);
-/// Time in which the root replaces a holder that has failed, or hears of a new volunteer.
-const SHORTFALL_PATIENCE: Duration = Duration::from_secs(2);
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of skipped paths that are named.
 const SKIPPED_MAX: usize = 10;
 /// Size of the options that a spec records, bytes. Overflow: dropping the others causes no warning.
@@ -71,9 +66,21 @@ pub(super) struct DeployArgs {
     /// Admit only clients with a permit, and only hosts that this command names
     #[arg(long)]
     private: bool,
-    /// Node that may hold a private service [default: the first willing ones]
+    /// Node that may hold a private service, or that keeps the store; may be repeated [default: as
+    /// before; at first this node with --state, and else the first willing ones]
     #[arg(long, value_name = "PEER")]
     host: Vec<String>,
+    /// Give the component a replicated store, which its hosts can read and forge. Updates keep it
+    #[arg(long)]
+    state: bool,
+    #[command(flatten)]
+    store: StoreOptions,
+    #[arg(
+        help = "Let the component call https://HOST[:PORT]; may be repeated; none clears the \
+                  list [default: as before]"
+    )]
+    #[arg(long, value_name = "URL", value_parser = allow::parse_server)]
+    allow: Vec<AllowedServer>,
     /// Return to the previous content
     #[arg(long, conflicts_with_all = ["path", "spa", "env", "dotfiles"])]
     rollback: bool,
@@ -82,14 +89,13 @@ pub(super) struct DeployArgs {
 /// A deployment in progress.
 struct Deployment<'a> {
     args: &'a DeployArgs,
-    client: Client,
-    owner: Owner,
-    release: Release,
+    spread: Spread<'a>,
     before: EarlierState,
     /// The nodes of `--host`.
     hosts: Vec<PeerName>,
-    /// Whether it makes the service private without `--host`. An update never adds a host unasked.
-    picks_hosts: bool,
+    /// The servers of `--allow`, if it is given.
+    allow: Option<Vec<String>>,
+    store: Option<StoreChange<'a>>,
 }
 
 pub(super) async fn deploy(
@@ -97,6 +103,7 @@ pub(super) async fn deploy(
     args: &DeployArgs,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
+    let allow = allow::list_of(&args.allow)?;
     let package = args.package()?;
     let client = connect(global).await?;
     require_feature(&client, CONTENT_FEATURE)?;
@@ -106,14 +113,16 @@ pub(super) async fn deploy(
         None => Owner::load(&super::owner::key_or_default(args.key.as_deref())?)?,
     };
     let name = owner.app(&args.name)?;
-    let mut spec = Spec::new(&name.name, AppKind::Service, 1)
-        .map_err(|error| Failure::usage(format!("--{error}")))?;
 
     catch_up(&client, &name.to_string()).await?;
-    let known = spec_of(&client, &name.to_string()).await;
-    let private = known.clone().filter(Spec::is_private);
-    if !args.host.is_empty() && !args.private && private.is_none() {
-        return Err(Failure::usage("--host needs --private"));
+    let mut known = spec_of(&client, &name.to_string()).await;
+    let before = EarlierState::read(&client, &name.to_string(), known.clone()).await?;
+    let store = args
+        .store_change(&client, &owner, &mut known, &hosts)
+        .await?;
+    let is_private = known.as_ref().is_some_and(Spec::is_private);
+    if !args.host.is_empty() && !args.private && !is_private && store.is_none() {
+        return Err(Failure::usage("--host needs --private or --state"));
     }
     match &known {
         _ if args.rollback => {}
@@ -121,48 +130,38 @@ pub(super) async fn deploy(
         None => warnings::of_namesake(&client, &name).await?,
     }
 
-    let before = EarlierState::read(&client, &name.to_string(), known).await?;
     if package.is_none() {
         before.check_rollback(client.welcome().id)?;
     }
     let release = prepare(&client, &owner, &name.to_string(), package).await?;
+    args.check_kind(release.kind)?;
+    let spread = Spread {
+        client: &client,
+        owner: &owner,
+        release,
+        picks_hosts: args.private && args.host.is_empty() && !is_private && store.is_none(),
+    };
     let deployment = Deployment {
         args,
-        client,
-        owner,
-        release,
+        spread,
         before,
         hosts,
-        picks_hosts: args.private && args.host.is_empty() && private.is_none(),
+        allow,
+        store,
     };
-    let Deployment { client, owner, .. } = &deployment;
-    // As with `share`, a retired private service stays private. It also keeps its hosts.
-    if let Some(known) = private {
-        spec.access = known.access;
-        let hosts = known.content.map(|it| it.hosts).unwrap_or_default();
-        set_release(
-            &mut spec,
-            release,
-            PeerName(client.welcome().id),
-            Rollout::Complete,
-        )
-        .hosts = hosts;
-    }
-    deployment.describe(&mut spec);
-    let mut app = owner.deploy_unless_deployed(client, spec).await?;
-    if app.spec.content.is_none() {
-        let help = format!("choose another name, or first run opus-node app retire {name}");
-        return Err(
-            Failure::failed(format!("{name} is a service that deploy has not created")).help(help),
-        );
-    }
-    owner
-        .amend(client, &mut app, |spec| deployment.describe(spec))
-        .await?;
-    let lines = deployment.spread(&mut app).await?;
+
+    let mut app = deployment.put_in_force(&name, known.as_ref()).await?;
+    let lines = spread.wait(&mut app).await?;
     deployment.undo_if_unserved(&mut app, &lines).await?;
-    warnings::of_ignored_rules(client, &app.app).await;
-    deployment.conclude(&app, &lines, output)
+    deployment.complete_store(&mut app).await?;
+    warnings::of_ignored_rules(&client, &app.app).await;
+    warnings::of_ignored_copies(&app.spec, args.copies);
+    report::conclude(&spread, &app, &lines, output)
+}
+
+fn foreign_service(name: &AppRef) -> Failure {
+    let help = format!("choose another name, or first run opus-node app retire {name}");
+    Failure::failed(format!("{name} is a service that deploy has not created")).help(help)
 }
 
 /// Uploads the package and returns its release. Without one, returns the previous release.
@@ -212,6 +211,58 @@ impl DeployArgs {
         flags.chain(variables).collect()
     }
 
+    /// Whether the command line speaks of the store, if there is one.
+    fn concerns_store(&self) -> bool {
+        self.state || self.has_store_options() || !self.host.is_empty()
+    }
+
+    const fn has_store_options(&self) -> bool {
+        self.store.staleness.is_some() || self.store.state_max.is_some()
+    }
+
+    /// Returns the change of the store, if there is one or `--state` adds one. Puts a dropped table
+    /// back into `known`.
+    async fn store_change<'a>(
+        &self,
+        client: &'a Client,
+        owner: &'a Owner,
+        known: &mut Option<Spec>,
+        hosts: &[PeerName],
+    ) -> Result<Option<StoreChange<'a>>, Failure> {
+        if let Some(known) = known
+            && let Err(failure) = recover_table(client, owner, known).await
+        {
+            if self.state || self.has_store_options() {
+                return Err(failure.unchanged());
+            }
+            warn(&failure.message);
+        }
+
+        let live = known.as_ref().filter(|spec| !spec.retired);
+        if self.state || live.is_some_and(|spec| spec.state.is_some()) {
+            let wishes = StoreWishes::new(hosts, self.store)?;
+            StoreChange::new(client, owner, known.as_ref(), wishes).map(Some)
+        } else if self.has_store_options() {
+            Err(Failure::usage("--staleness and --state-max need --state"))
+        } else {
+            Ok(None)
+        }
+    }
+
+    /// Errors: a site gets an option of components.
+    fn check_kind(&self, kind: ContentKind) -> Result<(), Failure> {
+        let calls_out = self.allow.iter().any(|to| *to != AllowedServer::Nowhere);
+        let message = match kind {
+            ContentKind::Site if !self.env.is_empty() => {
+                "--env is for components; a site has no variables"
+            }
+            ContentKind::Site if self.state => "--state is for components; a site has no store",
+            ContentKind::Site if calls_out => "--allow is for components; a site calls no server",
+            ContentKind::Site | ContentKind::Wasm => return Ok(()),
+        };
+        Err(Failure::usage(message))
+    }
+
     fn package(&self) -> Result<Option<Package>, Failure> {
         let Some(path) = &self.path else {
             return Ok(None);
@@ -224,11 +275,8 @@ impl DeployArgs {
         let package = Package::read(path, options).map_err(|it| Failure::failed(it.to_string()))?;
         let is_site = package.release.kind == ContentKind::Site;
         let has_index = package.files.iter().any(|it| it.path == "index.html");
-        if is_site && !self.env.is_empty() {
-            return Err(Failure::usage(
-                "--env is for components; a site has no variables",
-            ));
-        } else if self.spa && !has_index {
+        self.check_kind(package.release.kind)?;
+        if self.spa && !has_index {
             return Err(Failure::usage("--spa needs a folder with index.html"));
         } else if is_site && !has_index {
             warn("the folder has no index.html, so the path / answers 404");
@@ -255,15 +303,65 @@ impl DeployArgs {
 }
 
 impl Deployment<'_> {
+    /// Deploys the version after `known`.
+    async fn put_in_force(&self, name: &AppRef, known: Option<&Spec>) -> Result<OwnedApp, Failure> {
+        let Spread { client, owner, .. } = self.spread;
+        let live = known.filter(|spec| !spec.retired);
+        // A service from `state create` may get a component.
+        let is_foreign = |spec: &Spec| spec.content.is_none() && spec.state.is_none();
+        if live.is_some_and(|spec| spec.kind == AppKind::Service && is_foreign(spec)) {
+            return Err(foreign_service(name));
+        }
+
+        let first = self.first_spec(name, known)?;
+        if let Some(store) = &self.store {
+            let service = live.filter(|spec| spec.kind == AppKind::Service);
+            let mut next = service.unwrap_or(&first).clone();
+            next.version = known.map_or(1, |spec| spec.version.saturating_add(1));
+            self.describe(&mut next);
+            store.prepare(&next).await?;
+        }
+
+        let mut app = owner.deploy_unless_deployed(client, first).await?;
+        if is_foreign(&app.spec) && live.is_none() {
+            return Err(foreign_service(name));
+        }
+        owner
+            .amend(client, &mut app, |spec| self.describe(spec))
+            .await?;
+        Ok(app)
+    }
+
+    /// The spec for the case that the service is new, or retired.
+    fn first_spec(&self, name: &AppRef, known: Option<&Spec>) -> Result<Spec, Failure> {
+        let mut spec = Spec::new(&name.name, AppKind::Service, 1)
+            .map_err(|error| Failure::usage(format!("--{error}")))?;
+
+        // As with `share`, a retired private service stays private. It also keeps its hosts.
+        if let Some(private) = known.filter(|spec| spec.is_private()) {
+            spec.access = private.access;
+            let node = PeerName(self.spread.client.welcome().id);
+            let content = set_release(&mut spec, self.spread.release, node, Rollout::Complete);
+            if let Some(earlier) = &private.content {
+                content.hosts.clone_from(&earlier.hosts);
+            }
+        }
+        self.describe(&mut spec);
+
+        if let Some(retired) = known.filter(|spec| spec.retired) {
+            succeed_retired(&mut spec, retired);
+            // The holders' permits need the new serial.
+            self.describe(&mut spec);
+        }
+        Ok(spec)
+    }
+
     /// Writes the release and the options into a spec.
     fn describe(&self, spec: &mut Spec) {
+        let Spread { client, owner, .. } = self.spread;
         let rollout = self.before.rollout(spec);
-        let content = set_release(
-            spec,
-            self.release,
-            PeerName(self.client.welcome().id),
-            rollout,
-        );
+        let node = PeerName(client.welcome().id);
+        let content = set_release(spec, self.spread.release, node, rollout);
         content.copies = self.args.copies.unwrap_or(content.copies);
         if !self.args.rollback {
             content.options = self.args.options();
@@ -271,144 +369,46 @@ impl Deployment<'_> {
                 content.options.pop();
             }
         }
+        if let Some(allow) = &self.allow {
+            content.allow.clone_from(allow);
+        }
 
         let mut hosts: BTreeSet<_> = self.hosts.iter().map(|host| host.0).collect();
         if hosts.is_empty() && content.copies > 0 {
-            hosts.extend(content.hosts.iter().map(|it| it.node));
+            hosts.extend(content.hosts.iter().map(|host| host.node));
         }
         if self.args.private {
             let access = spec.access.get_or_insert(Access::OWNER_ONLY);
             access.serve = Allowed::Owner;
             access.connect = Allowed::Owner;
         }
-        self.permit_hosts(spec, hosts);
-    }
 
-    /// Lets only `hosts` and this node hold a private service.
-    fn permit_hosts(&self, spec: &mut Spec, mut hosts: BTreeSet<NodeId>) {
-        let welcome = self.client.welcome();
-        hosts.insert(welcome.id);
-        let permits = hosts
-            .difference(&spec.revoked)
-            .filter(|_| spec.is_private())
-            .map(|&node| {
-                let claim = PermitClaim {
-                    node,
-                    role: PermitRole::Serve,
-                    serial: spec.serial(),
-                    until_s: None,
-                };
-                HostPermit {
-                    node,
-                    serial: claim.serial,
-                    permit: self
-                        .owner
-                        .sign(claim, &spec.name, &welcome.network)
-                        .encode(),
-                }
-            });
-        let permits = permits.collect();
-        if let Some(content) = &mut spec.content {
-            content.hosts = permits;
+        match &self.store {
+            Some(store) => store.describe(spec),
+            // Another command has added a store meanwhile.
+            None if spec.state.is_some() => permit_store_holders(client, owner, spec),
+            None => permit_holders(client, owner, spec, hosts),
         }
     }
 
-    /// Waits until enough nodes hold the release, or no further one can. Returns all nodes.
-    async fn spread(&self, app: &mut OwnedApp) -> Result<Vec<ContentLine>, Failure> {
-        let mut progress = (Instant::now(), 0);
-        let mut shown = Instant::now();
-        let mut pending_at = Instant::now();
-        let mut heard = Instant::now();
-        loop {
-            let view = self.client.content(Some(&app.app)).await?;
-            let content = self.content_in_force(app).await?;
-            let copies = usize::from(content.copies);
-            if self.picks_hosts && content.hosts.len() <= copies {
-                self.add_hosts(app, &content, &view.lines).await?;
-            }
-            let others = view.lines.iter().filter(|it| it.role != "owner");
-            let ready = others.clone().filter(|it| it.ready).count();
-            let is_pending = view.lines.iter().any(|it| {
-                let may_host = it
-                    .node
-                    .parse()
-                    .is_ok_and(|PeerName(node)| app.spec.may_be_hosted_by(node));
-                let is_awaited = match it.role.as_str() {
-                    "owner" => ready == 0,
-                    role => may_host && role == "holder",
-                };
-                is_awaited && !it.ready && it.problem.is_none()
-            });
-            let is_served = view.lines.iter().any(|it| it.ready);
-            let is_outdated = others
-                .clone()
-                .any(|it| it.running && !it.ready && it.problem.is_none());
-            if is_pending || !view.settled {
-                pending_at = Instant::now();
-            }
-            if is_served && ready >= copies && !is_outdated
-                || pending_at.elapsed() > SHORTFALL_PATIENCE
-            {
-                return Ok(view.lines);
-            }
-            let bytes: u64 = others.map(|it| it.bytes).sum();
-            if bytes != progress.1 {
-                progress = (Instant::now(), bytes);
-            }
-            if !view.lines.is_empty() {
-                heard = Instant::now();
-            }
-            if progress.0.elapsed() > STALL_TIMEOUT || heard.elapsed() > SILENCE_TIMEOUT {
-                let message = format!("{} is deployed, but its copies make no progress", app.app);
-                return Err(Failure::new(Exit::TimedOut, message).help("opus-node status"));
-            }
-            if shown.elapsed() > PROGRESS_INTERVAL {
-                shown = Instant::now();
-                let states = super::hosted::progress(&view.lines, self.release);
-                note(&format!("{ready} of {copies} copies; {states}"));
-            }
-        }
-    }
+    /// Waits for the store. An update of the component alone does not, since hosts may be down.
+    async fn complete_store(&self, app: &mut OwnedApp) -> Result<(), Failure> {
+        let Some(store) = &self.store else {
+            return Ok(());
+        };
 
-    async fn content_in_force(&self, app: &mut OwnedApp) -> Result<Content, Failure> {
-        *app = self.owner.find(&self.client, &app.app).await?;
-        let content = app
-            .spec
-            .content
-            .as_deref()
-            .filter(|it| it.current == self.release && !app.spec.retired);
-        content
-            .cloned()
-            .ok_or_else(|| Failure::failed("another command has replaced this release meanwhile"))
-    }
-
-    /// Adds willing nodes to the hosts of a private service.
-    async fn add_hosts(
-        &self,
-        app: &mut OwnedApp,
-        content: &Content,
-        lines: &[ContentLine],
-    ) -> Result<(), Failure> {
-        let mut hosts: BTreeSet<_> = content.hosts.iter().map(|it| it.node).collect();
-        for name @ PeerName(node) in lines
-            .iter()
-            .filter(|it| it.problem.is_none())
-            .filter_map(|it| it.node.parse().ok())
-        {
-            if hosts.len() <= content.copies.into()
-                && !app.spec.revoked.contains(&node)
-                && hosts.insert(node)
-            {
-                warn(&format!(
-                    "{name} hosts this service and can read it; choose the hosts with --host"
-                ));
+        let table = app.spec.state.as_deref();
+        if self.args.concerns_store() {
+            if store.is_under_way(app).await? {
+                store.complete(app).await?;
             }
+        } else if table.is_some_and(|table| !table.former.is_empty()) {
+            warn(&format!(
+                "the store's last move is incomplete; complete it with opus-node state create {}",
+                app.spec.name
+            ));
         }
-        self.owner
-            .amend(&self.client, app, |spec| {
-                self.permit_hosts(spec, hosts.clone());
-            })
-            .await
+        Ok(())
     }
 
     /// Fails if no node can serve the release. Restores the previous one, which replicas would
@@ -427,103 +427,34 @@ impl Deployment<'_> {
             "no node can serve this release of {}: {cause}",
             app.app
         ));
-        let Content { previous, node, .. } = self.content_in_force(app).await?;
+        let Spread { client, owner, .. } = self.spread;
+        let Content { previous, node, .. } = self.spread.content_in_force(app).await?;
         if let Some(previous) = previous {
-            self.owner
-                .amend(&self.client, app, |spec| {
+            owner
+                .amend(client, app, |spec| {
                     // Another command may have deployed a good release meanwhile.
                     if spec
                         .content
                         .as_ref()
-                        .is_some_and(|content| content.current == self.release)
+                        .is_some_and(|content| content.current == self.spread.release)
                     {
                         let content = set_release(spec, previous, node, Rollout::Pending);
                         content.previous = None;
                         // The earlier origin may have the only copy.
                         if let Some(earlier) = self.before.content_with(previous)
                             && self.args.host.is_empty()
-                            && !self.picks_hosts
+                            && !self.spread.picks_hosts
                         {
                             content.node = earlier.node;
                             content.hosts.clone_from(&earlier.hosts);
                         }
+                        permit_store_holders(client, owner, spec);
                     }
                 })
                 .await?;
             note("the previous content stays in service");
         }
         Err(failure)
-    }
-
-    fn conclude(
-        &self,
-        app: &OwnedApp,
-        lines: &[ContentLine],
-        output: &mut Output,
-    ) -> Result<Exit, Failure> {
-        let Release {
-            kind, files, bytes, ..
-        } = self.release;
-        let OwnedApp { app: name, spec } = app;
-        let copies = spec.content.as_ref().map_or(0, |it| it.copies).into();
-        let holders = lines
-            .iter()
-            .filter(|it| it.ready && it.role != "owner")
-            .count();
-        for line in lines.iter().filter(|_| holders < usize::max(copies, 1)) {
-            if let Some(problem) = &line.problem {
-                warn(&format!("{} cannot host it: {problem}", line.node));
-            }
-        }
-        if spec.is_private() && holders < copies {
-            warn(&format!(
-                "{holders} of {copies} copies exist; name willing nodes with --host"
-            ));
-        } else if holders == 0 && copies > 0 {
-            warn(
-                "no other node is willing and able to host it, so this node serves it and must \
-                 stay online; volunteers run: opus-node limit --hosting all",
-            );
-        } else if holders < copies {
-            warn(&format!(
-                "only {holders} of {copies} copies exist; no further node is willing and able"
-            ));
-        }
-        let document = json!({
-            "app": name, "version": spec.version, "kind": kind,
-            "files": files, "bytes": bytes, "holders": holders,
-        });
-        output.done(&document, |to| {
-            writeln!(to, "{name}  version {}", spec.version)?;
-            writeln!(
-                to,
-                "  content:      {}, {}, files: {files}",
-                kind.name(),
-                Unit::Bytes.about(bytes)
-            )?;
-            let offline = if holders > 0 && copies > 0 {
-                ", so this node may go offline"
-            } else {
-                ""
-            };
-            writeln!(to, "  holders:      {holders}{offline}")?;
-            if spec.is_private() {
-                writeln!(
-                    to,
-                    "  clients:      opus-node forward {name} 8080:80 --permit PERMIT"
-                )?;
-                return writeln!(
-                    to,
-                    "  a permit:     {}",
-                    self.owner.permit_command(app, "connect")
-                );
-            }
-            writeln!(to, "  at any node:  opus-node forward {name} 8080:80")?;
-            writeln!(
-                to,
-                "  public node:  opus-node gateway add {name} https://example.org"
-            )
-        })
     }
 }
 

@@ -88,6 +88,15 @@ impl Failure {
         Self::new(Exit::Usage, message)
     }
 
+    /// Adds that the command has had no effect, unless the message says so.
+    #[must_use]
+    pub(super) fn unchanged(mut self) -> Self {
+        if !self.message.contains("nothing has changed") {
+            self.message += "; nothing has changed";
+        }
+        self
+    }
+
     /// Adds a suggested remedy.
     #[must_use]
     pub(super) fn help(mut self, help: impl Into<String>) -> Self {

@@ -31,6 +31,10 @@ const GROUPS: &[Group] = &[
         commands: &["share", "forward", "shares", "deploy", "gateway"],
     },
     Group {
+        heading: "Keep the data of services",
+        commands: &["state", "secret"],
+    },
+    Group {
         heading: "Send streams and files",
         commands: &["bridge", "publish", "subscribe"],
     },

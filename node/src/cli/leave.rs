@@ -22,6 +22,7 @@ use super::{
     output::{Output, note, warn},
     service,
     sources::sources,
+    state::has_stores,
 };
 use crate::{
     backup::free_path,
@@ -78,6 +79,12 @@ pub(super) fn leave(global: &Global, output: &mut Output) -> Result<Exit, Failur
 
     if is_closed && !farewell.is_heard {
         warn("no member was told, so this machine stays listed: opus-node members forget NAME");
+    }
+    if has_stores(&data_dir) {
+        warn(
+            "this node's copies of stores stay on its disk, but each store it hosts has lost a \
+             vote; their owners move them with `opus-node state create NAME --host ...`",
+        );
     }
     note("the identity and your keys stay; `opus-node join CODE` brings the node back as it was");
     let document = json!({"network": network, "told": farewell.is_heard, "moved": moved});

@@ -6,9 +6,12 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use opus_apps::{
     Allowed, AppKind, AppRef, Delivery, Permit, PermitClaim, PermitRole, SignedApp, Spec,
+    StateRight, store_name,
 };
+use opus_config::wall_clock::since_1970;
 use opus_ipc::{
     Code,
     client::{CallError, Client},
@@ -28,6 +31,9 @@ use super::{
 const SPEC_TIMEOUT: Duration = Duration::from_secs(5);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Life of the permit that the owner's commands sign for a store.
+const STORE_PERMIT_LIFE: Duration = Duration::from_secs(3_600);
 
 /// The key of an owner of applications.
 #[derive(Debug)]
@@ -57,6 +63,18 @@ impl Owner {
             note(&format!("created the owner's key {}", path.display()));
         }
         Ok(Self { key, path })
+    }
+
+    /// Like [`Self::open`], but creates no key for a `name` with an owner, which it could not be.
+    pub(super) fn for_name(key: Option<&Path>, name: &str) -> Result<Self, Failure> {
+        let given = AppRef::from_input(name);
+        let given = given.map_err(|error| Failure::usage(format!("{name:?}: {error}")))?;
+
+        if given.names_owner() {
+            Self::load(&key_or_default(key)?)
+        } else {
+            Self::open(key)
+        }
     }
 
     /// Loads a key that must exist.
@@ -106,19 +124,7 @@ impl Owner {
             return existing(app, known.clone(), spec.kind);
         }
         if let Some(retired) = &known {
-            spec.version = retired.version.saturating_add(1);
-            if retired.is_signed() && spec.kind != AppKind::Service {
-                let default = Delivery::default_for(spec.class());
-                spec.delivery.get_or_insert(default).signed = true;
-            }
-            // Permits from before the retirement must not become valid again.
-            if let Some(access) = &mut spec.access {
-                access.serial = retired.serial().saturating_add(1);
-                spec.revoked.clone_from(&retired.revoked);
-                if retired.is_private() && spec.kind == AppKind::Service {
-                    access.connect = Allowed::Owner;
-                }
-            }
+            succeed_retired(&mut spec, retired);
         }
         let signed = SignedApp::sign(&spec, &client.welcome().network, self.key.secret());
         let signed = signed
@@ -217,6 +223,19 @@ impl Owner {
         self.sign(claim, &app.spec.name, &welcome.network).encode()
     }
 
+    /// Signs a permit that gives the client's node the owner's rights at the store of `spec`.
+    pub(super) fn store_permit(&self, client: &Client, spec: &Spec) -> Bytes {
+        let welcome = client.welcome();
+        let claim = PermitClaim {
+            node: welcome.id,
+            role: StateRight::Own.role(),
+            serial: spec.serial(),
+            until_s: Some((since_1970() + STORE_PERMIT_LIFE).as_secs()),
+        };
+        let permit = self.sign(claim, &store_name(&spec.name), &welcome.network);
+        permit.encode().into()
+    }
+
     /// Signs `claim` for the owner's application `name`.
     pub(super) fn sign(&self, claim: PermitClaim, name: &str, network: &str) -> Permit {
         Permit::sign(claim, name, network, self.key.secret())
@@ -232,6 +251,24 @@ impl Owner {
             format!("'{}'", key.replace('\'', r"'\''"))
         };
         format!("opus-node app permit {app} --node PEER --role {role} --key {key}")
+    }
+}
+
+/// Makes the new `spec` the version after a `retired` one.
+pub(super) fn succeed_retired(spec: &mut Spec, retired: &Spec) {
+    spec.version = retired.version.saturating_add(1);
+    if retired.is_signed() && spec.kind != AppKind::Service {
+        let default = Delivery::default_for(spec.class());
+        spec.delivery.get_or_insert(default).signed = true;
+    }
+
+    // Permits from before the retirement must not become valid again.
+    if let Some(access) = &mut spec.access {
+        access.serial = retired.serial().saturating_add(1);
+        spec.revoked.clone_from(&retired.revoked);
+        if retired.is_private() && spec.kind == AppKind::Service {
+            access.connect = Allowed::Owner;
+        }
     }
 }
 

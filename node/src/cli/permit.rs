@@ -1,7 +1,7 @@
 //! `app permit`: signs a permit for another node, so that the key stays with the owner.
 //! `app revoke`: voids the permits of a node.
 
-use opus_apps::{AppKind, PeerName, PermitClaim, PermitRole};
+use opus_apps::{AppKind, PeerName, PermitClaim, PermitRole, StateRight, store_name};
 use opus_config::wall_clock::since_1970;
 use opus_core::NodeId;
 use opus_ipc::message::PRIVATE_FEATURE;
@@ -12,12 +12,14 @@ use super::{
     app_args::{PermitArgs, RevokeArgs},
     args::Global,
     connect::{connect, network},
+    deploy::permit_store_holders,
     executor::blocking,
     exit::{Exit, Failure},
     identify::{find_node, find_targets, parse_node},
     output::{Output, warn},
     owner::{OwnedApp, Owner},
     show::revoked_names,
+    state::warn_of_revoked_hosts,
 };
 
 /// Smallest number that `--until` reads as Unix time (2001). Smaller ones may be years or dates.
@@ -53,14 +55,21 @@ pub(super) fn permit(
     if until_s.is_some_and(|until_s| until_s < since_1970().as_secs()) {
         warn("--until is in the past");
     }
+    let (claimed, name) = match store_right(&role) {
+        Some(right) => (right.role(), store_name(&app.name)),
+        // Released nodes could not decode `connect` as a fourth role.
+        None => (
+            role.parse().unwrap_or(PermitRole::Receive),
+            app.name.clone(),
+        ),
+    };
     let claim = PermitClaim {
         node,
-        // Released nodes could not decode `connect` as a fourth role.
-        role: role.parse().unwrap_or(PermitRole::Receive),
+        role: claimed,
         serial,
         until_s,
     };
-    let permit = owner.sign(claim, &app.name, &network).to_string();
+    let permit = owner.sign(claim, &name, &network).to_string();
     let document = json!({
         "permit": permit, "app": app.to_string(), "network": network, "serial": serial,
         "node": PeerName(node).to_string(), "role": role, "until": until_s,
@@ -83,14 +92,17 @@ pub(super) async fn revoke(
         let message = format!("{} has no [access], so no node needs a permit", found.app);
         return Err(Failure::failed(message).help("add that table with app update"));
     }
-    owner
-        .amend(&client, &mut found, |spec| spec.revoked.extend(&nodes))
-        .await?;
+    let revoke = |spec: &mut opus_apps::Spec| {
+        spec.revoked.extend(&nodes);
+        permit_store_holders(&client, &owner, spec);
+    };
+    owner.amend(&client, &mut found, revoke).await?;
     let OwnedApp { app, spec } = found;
+    warn_of_revoked_hosts(&spec);
     if !client.has_feature(PRIVATE_FEATURE) {
         warn("this node runs an older version, which passes revocations on but ignores them");
     }
-    if spec.kind == AppKind::Service && !spec.is_private() {
+    if spec.kind == AppKind::Service && !spec.is_private() && spec.state.is_none() {
         warn(PUBLIC_WARNING);
     }
     let revoked = revoked_names(&spec);
@@ -122,6 +134,10 @@ async fn ask_node(
             "this node is revoked, so the permit is void until `app update` removes the node \
              from access.revoked",
         );
+    } else if store_right(role).is_some() {
+        if found.spec.state.is_none() {
+            warn("the spec has no store; `opus-node state create` adds one");
+        }
     } else if is_client && !found.spec.is_private() {
         warn(PUBLIC_WARNING);
     } else if !is_client && role != sending.name() && role != "receive" {
@@ -131,6 +147,12 @@ async fn ask_node(
         ));
     }
     Ok((client.welcome().network, found.spec.serial()))
+}
+
+/// The right at a store that `--role` names, if any. The owner's right is never passed on.
+fn store_right(role: &str) -> Option<StateRight> {
+    let mut rights = [StateRight::Read, StateRight::Write].into_iter();
+    rights.find(|right| right.name() == role)
 }
 
 /// Reads an expiry as seconds since the Unix epoch. A date without a time means the end of that

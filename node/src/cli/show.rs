@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use opus_apps::{PeerName, Spec};
 use opus_core::codec;
 use opus_ipc::message::{AppView, Availability, FlowLine, PlanSink, PlanView};
+use opus_text::terminal;
 
 pub(super) fn view(to: &mut dyn Write, view: &AppView) -> io::Result<()> {
     writeln!(to, "{}", view.app)?;
@@ -50,9 +51,21 @@ pub(super) fn show_tables(to: &mut dyn Write, view: &AppView) -> io::Result<()> 
             access.connect.name()
         )?;
     }
+    if let Some(table) = &spec.state {
+        super::state::show_table(to, table)?;
+    }
+    show_allowed(to, spec)?;
     revoked_names(spec)
         .iter()
         .try_for_each(|it| writeln!(to, "  revoked  {it}"))
+}
+
+/// Writes the servers that the component may call.
+pub(super) fn show_allowed(to: &mut dyn Write, spec: &Spec) -> io::Result<()> {
+    for server in spec.content.iter().flat_map(|content| &content.allow) {
+        writeln!(to, "  allow    https://{}", terminal::line(server))?;
+    }
+    Ok(())
 }
 
 pub(super) fn revoked_names(spec: &Spec) -> Vec<String> {

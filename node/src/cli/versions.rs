@@ -26,11 +26,9 @@ const RIVAL_TIME: Duration = Duration::from_millis(50);
 /// Waits until the node has the network's spec of `app`. Errors: it reaches no other node.
 pub(super) async fn catch_up(client: &Client, app: &str) -> Result<(), Failure> {
     let refreshed = retry(NETWORK_TIMEOUT, || client.refresh(app)).await;
-    refreshed.map(drop).map_err(|error| {
-        let mut failure = Failure::from(error);
-        failure.message += "; nothing has changed";
-        failure
-    })
+    refreshed
+        .map(drop)
+        .map_err(|error| Failure::from(error).unchanged())
 }
 
 /// Like [`catch_up`], but continues without the network. [`confirm`] then warns.

@@ -27,6 +27,11 @@ pub(crate) fn write(file: &impl AsFd, bytes: &[u8]) -> Result<usize, Errno> {
     when_ready(file, PollFlags::OUT, || rustix::io::write(file, bytes))
 }
 
+/// Waits until `file` has some bytes, or ends.
+pub(crate) fn read(file: &impl AsFd, buffer: &mut [u8]) -> Result<usize, Errno> {
+    when_ready(file, PollFlags::IN, || rustix::io::read(file, &mut *buffer))
+}
+
 pub(crate) fn read_input(buffer: &mut Vec<u8>) -> Result<(), Errno> {
     buffer.clear();
     let read = || rustix::io::read(io::stdin(), rustix::buffer::spare_capacity(buffer));

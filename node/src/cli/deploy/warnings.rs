@@ -9,7 +9,7 @@ use opus_ipc::{
 use crate::cli::output::warn;
 
 /// Warns if the name of the new application `app` exists under another key.
-pub(super) async fn of_namesake(client: &Client, app: &AppRef) -> Result<(), CallError> {
+pub(in crate::cli) async fn of_namesake(client: &Client, app: &AppRef) -> Result<(), CallError> {
     let mut list = AppList::default();
     loop {
         let mut page = client.call(&list).await?;
@@ -39,6 +39,14 @@ pub(super) fn of_dropped_options(known: &Spec, options: &[String]) {
         warn(&format!(
             "this update drops {option}, which the last one had; repeat it to keep it"
         ));
+    }
+}
+
+/// Warns if `--copies` differs from the number that the hosts of a store give.
+pub(super) fn of_ignored_copies(spec: &Spec, wanted: Option<u8>) {
+    let copies = spec.content.as_ref().map(|content| content.copies);
+    if spec.state.is_some() && wanted.is_some() && wanted != copies {
+        warn("--copies has no effect, since exactly the hosts of the store hold the component");
     }
 }
 

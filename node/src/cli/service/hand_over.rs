@@ -10,7 +10,7 @@ use opus_config::{BaseDirectories, Sources};
 
 use super::{Installer, sources_of, system_sources};
 use crate::{
-    backup::{RestoreMode, VerifiedBackup, free_path, pack},
+    backup::{RestoreMode, VerifiedBackup, copy_stores, free_path, pack},
     cli::{
         backup::{has_identity, header_of, view_of},
         exit::Failure,
@@ -61,6 +61,9 @@ pub(super) fn run(installer: &Installer, sources: &Sources) -> Result<(), Failur
         note(&format!("what was there before is now {}", path.display()));
     }
     drop(file);
+    if let Some(path) = copy_stores(&old.data_dir, dir).map_err(Failure::of_backup)? {
+        note(&format!("what was there before is now {}", path.display()));
+    }
     installer.take_over(&new)?;
 
     // Two nodes must not run with one identity.

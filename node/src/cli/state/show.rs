@@ -1,0 +1,101 @@
+//! `state show`, and the lines about a store in the output of other commands.
+
+use std::io::{self, Write};
+
+use opus_apps::State;
+use opus_config::units;
+use opus_ipc::message::state::{StateHost, StateShow, StateView};
+use opus_runtime::page::words::count;
+
+use super::{args::StoreAccessArgs, handle::StoreHandle};
+use crate::cli::{
+    args::Global,
+    exit::{Exit, Failure},
+    output::{Output, duration, table},
+};
+
+pub(super) async fn show(
+    global: &Global,
+    args: &StoreAccessArgs,
+    output: &mut Output,
+) -> Result<Exit, Failure> {
+    let store = StoreHandle::open(global, args).await?;
+    let mut params = StateShow::new(&store.app);
+    params.permit = store.permit();
+
+    let view = store.client.state_show(&params).await;
+    let view = view.map_err(Failure::of_store)?;
+    output.done(&view, |to| show_view(to, &store.app, &view))
+}
+
+/// Writes the table `[state]` of a spec.
+pub(in crate::cli) fn show_table(to: &mut dyn Write, table: &State) -> io::Result<()> {
+    writeln!(
+        to,
+        "  store    generation {}, up to {}, staleness {}",
+        table.generation,
+        units::show_size(table.bytes_max),
+        staleness(table.staleness_ms)
+    )?;
+    for host in &table.hosts {
+        writeln!(to, "  host     {host}")?;
+    }
+    for node in &table.former {
+        writeln!(to, "  former   {node}")?;
+    }
+    Ok(())
+}
+
+/// One line about a store that has not settled.
+pub(super) fn progress(view: &StateView) -> String {
+    let wanted = view.hosts.iter().filter(|host| !host.leaving);
+    let voters = wanted.clone().filter(|host| votes(host)).count();
+
+    let mut parts = vec![format!("{voters} of {} hosts vote", wanted.count())];
+    for host in view.hosts.iter().filter(|host| !votes(host)) {
+        let problem = host.problem.as_ref().map(|why| format!(" ({why})"));
+        let problem = problem.unwrap_or_default();
+        parts.push(format!("{} is {}{problem}", host.node, host.role));
+    }
+    parts.join("; ")
+}
+
+pub(super) fn votes(host: &StateHost) -> bool {
+    ["leader", "follower"].contains(&host.role.as_str())
+}
+
+fn show_view(to: &mut dyn Write, app: &str, view: &StateView) -> io::Result<()> {
+    writeln!(
+        to,
+        "{app}  generation {}, revision {}",
+        view.generation, view.rev
+    )?;
+    writeln!(
+        to,
+        "  {}, {} of {}, staleness {}",
+        count(view.keys, "key"),
+        units::about(view.bytes),
+        units::show_size(view.bytes_max),
+        staleness(view.staleness_ms)
+    )?;
+
+    let rows = view.hosts.iter().map(|host| {
+        let leaving = host.leaving.then_some("leaving");
+        let notes: Vec<_> = leaving.into_iter().chain(host.problem.as_deref()).collect();
+        vec![
+            host.node.clone(),
+            host.role.clone(),
+            host.behind.to_string(),
+            notes.join("; "),
+        ]
+    });
+    table(to, &["HOST", "ROLE", "BEHIND", "NOTE"], rows)
+}
+
+fn staleness(ms: Option<u64>) -> String {
+    match ms {
+        None => "any".to_owned(),
+        Some(0) => "0".to_owned(),
+        Some(ms) => duration(ms),
+    }
+}
