@@ -17,16 +17,21 @@ use wasmtime_wasi_http::p2::bindings::ProxyPre;
 
 pub use self::instance::InstanceState;
 use self::{
-    instance::LoadedComponent, instances::Instances, memory::MemoryPools, outgoing::Services,
+    calls::StoreCalls, instance::LoadedComponent, instances::Instances, memory::MemoryPools,
+    outgoing::Services, secrets::SecretsCache,
 };
 use crate::engine::{TABLE_MAX, start_ticker};
 
+mod buckets;
+mod calls;
 mod checksum;
+mod imports;
 mod instance;
 mod instances;
 mod memory;
 mod outgoing;
 mod output;
+mod secrets;
 
 /// Maximum concurrent instances. An interpreter changes about 1 MiB of its initial memory.
 const INSTANCES_MAX: u32 = 32;
@@ -63,6 +68,8 @@ pub async fn serve(replica: WebReplica, stop: impl Future) -> wasmtime::Result<(
     start_ticker(&engine, TIME_SLICE);
     let dir = replica.dir.clone();
     let services = Services::new(replica.client.clone(), &replica.app);
+    let calls = StoreCalls::new(replica.client.clone(), &replica.app);
+    let secrets = SecretsCache::start(calls.clone());
     let instances = Instances::new(INSTANCES_MAX);
     let memory = MemoryPools::default();
     let load = |manifest| -> wasmtime::Result<_> {
@@ -74,11 +81,13 @@ pub async fn serve(replica: WebReplica, stop: impl Future) -> wasmtime::Result<(
         let for_tables = needs.num_tables.div_ceil(TABLES_PER_INSTANCE);
         Ok(LoadedComponent {
             proxy: link(&component)?,
-            env: manifest.index.env,
+            env: manifest.index.env.into(),
             weight: for_memories.max(for_tables).max(1),
             instances: instances.clone(),
             memory: memory.clone(),
             services: services.clone(),
+            calls: calls.clone(),
+            secrets: secrets.clone(),
         })
     };
     let load = |_, manifest| load(manifest).map_err(|error| io::Error::other(format!("{error:#}")));
@@ -127,12 +136,18 @@ fn map_compiled(engine: &Engine, path: &Path) -> wasmtime::Result<Component> {
     unsafe { Component::deserialize_file(engine, path) }
 }
 
-/// Links all of WASI 0.2, because toolchains import interfaces that a guest never calls.
+/// Links all of WASI 0.2 and of `wit/host.wit`, also for an application without a store, because
+/// toolchains import interfaces that a guest never calls.
 pub fn link(component: &Component) -> wasmtime::Result<ProxyPre<InstanceState>> {
     let mut linker = Linker::new(component.engine());
     wasmtime_wasi::p2::add_to_linker_async(&mut linker)?;
     wasmtime_wasi_http::p2::add_only_http_to_linker_async(&mut linker)?;
+    imports::add_to_linker(&mut linker, component, InstanceState::imports)?;
+
     let instance = linker.instantiate_pre(component);
-    let instance = instance.context("a component may import only WASI 0.2")?;
+    let instance = instance.context(
+        "a component may import only WASI 0.2 and the interfaces \
+         that docs/guides/components.md lists",
+    )?;
     ProxyPre::new(instance).context("the component must export wasi:http/incoming-handler@0.2")
 }

@@ -3,6 +3,7 @@
 ;; /cut (traps within the body), /big (takes 40 MiB and 2,000 resources first).
 ;; /download and /export send without end. /export and /memory take 8 MiB first.
 ;; /first writes 500 kB before it hands over the response.
+;; /write passes its own path to wasi:logging 2,000 times, with an escape character.
 ;; Otherwise it answers "hello".
 (component
   (import "wasi:io/error@0.2.0" (instance $errors (export "error" (type (sub resource)))))
@@ -26,6 +27,10 @@
   (alias export $streams "output-stream" (type $stream))
   (import "wasi:cli/stdout@0.2.0" (instance $stdout
     (export "get-stdout" (func (result (own $stream))))))
+  (import "wasi:logging/logging@0.1.0-draft" (instance $logging
+    (type $level' (enum "trace" "debug" "info" "warn" "error" "critical"))
+    (export "level" (type $level (eq $level')))
+    (export "log" (func (param "level" $level) (param "context" string) (param "message" string)))))
   (import "wasi:http/types@0.2.0" (instance $http
     (export "fields" (type $fields (sub resource)))
     (export "incoming-request" (type $request (sub resource)))
@@ -78,6 +83,7 @@
   (core module $heap
     (memory (export "memory") 1)
     (data (i32.const 64) "hello")
+    (data (i32.const 80) "a\1b\n")
     (func (export "realloc") (param i32 i32 i32 i32) (result i32) (i32.const 1024)))
   (core instance $heap (instantiate $heap))
   (alias core export $heap "memory" (core memory $m))
@@ -88,6 +94,7 @@
   (core func $write
     (canon lower (func $streams "[method]output-stream.blocking-write-and-flush") (memory $m)))
   (core func $put (canon lower (func $streams "[method]output-stream.write") (memory $m)))
+  (core func $log (canon lower (func $logging "log") (memory $m)))
   (core func $fields (canon lower (func $http "[constructor]fields")))
   (core func $response (canon lower (func $http "[constructor]outgoing-response")))
   (core func $path (canon lower (func $http "[method]incoming-request.path-with-query")
@@ -103,6 +110,7 @@
     (import "" "stdout" (func $stdout (result i32)))
     (import "" "write" (func $write (param i32 i32 i32 i32)))
     (import "" "put" (func $put (param i32 i32 i32 i32)))
+    (import "" "log" (func $log (param i32 i32 i32 i32 i32)))
     (import "" "fields" (func $fields (result i32)))
     (import "" "response" (func $response (param i32) (result i32)))
     (import "" "path" (func $path (param i32 i32)))
@@ -112,8 +120,13 @@
     (func $is (param i32) (result i32) (i32.eq (local.get 0) (i32.load8_u (i32.const 1025))))
     (func $greet (param i32) (call $write (local.get 0) (i32.const 64) (i32.const 5) (i32.const 0)))
     (func (export "handle") (param $request i32) (param $out i32) (local $response i32)
-      (local $sink i32)
+      (local $sink i32) (local $count i32)
       (call $path (local.get $request) (i32.const 0))
+      (if (call $is (i32.const 119 (;w;))) (then (loop
+        (call $log (i32.const 3) (i32.const 80) (i32.const 3)
+          (i32.const 1024) (i32.load (i32.const 8)))
+        (local.set $count (i32.add (local.get $count) (i32.const 1)))
+        (br_if 0 (i32.lt_u (local.get $count) (i32.const 2000))))))
       (call $greet (call $stdout))
       (if (call $is (i32.const 108 (;l;))) (then (loop (br 0))))
       (if (call $is (i32.const 97 (;a;))) (then (loop (drop (memory.grow (i32.const 1))) (br 0))))
@@ -146,6 +159,7 @@
     (export "block" (func $block)) (export "timer" (func $timer)) (export "stdout" (func $stdout))
     (export "write" (func $write)) (export "fields" (func $fields)) (export "path" (func $path))
     (export "response" (func $response)) (export "body" (func $body))
+    (export "log" (func $log))
     (export "put" (func $put)) (export "stream" (func $stream)) (export "set" (func $set))))))
   (func $handle (param "request" (own $request)) (param "response-out" (own $out))
     (canon lift (core func $main "handle")))

@@ -21,17 +21,26 @@ use tokio::{
     time::timeout,
 };
 
+#[path = "http/imports.rs"]
+mod imports;
+#[path = "http/memory_store.rs"]
+mod memory_store;
+
 const GUEST: &str = include_str!("guest.wat");
 const PROGRAM: &str = env!("CARGO_BIN_EXE_opus-apphost");
 
-/// Returns the digest of the manifest, or the compiler's message.
 async fn compile(home: &Path, text: &str) -> Result<String, String> {
-    fs::write(home.join("app.wasm"), wat::parse_str(text).unwrap()).unwrap();
-    let package = Package::read(
-        &home.join("app.wasm"),
-        opus_content::PackageOptions::default(),
-    )
-    .unwrap();
+    compile_binary(home, &wat::parse_str(text).unwrap()).await
+}
+
+/// Returns the digest of the manifest, or the compiler's message.
+async fn compile_binary(home: &Path, wasm: &[u8]) -> Result<String, String> {
+    fs::write(home.join("app.wasm"), wasm).unwrap();
+    let options = opus_content::PackageOptions {
+        env: vec![("colour".to_owned(), "red".to_owned())],
+        ..Default::default()
+    };
+    let package = Package::read(&home.join("app.wasm"), options).unwrap();
     let dir = PieceDir::new(home);
     let digest = dir.import(&package).unwrap();
     let mut command = Command::new(PROGRAM);
@@ -45,13 +54,17 @@ async fn compile(home: &Path, text: &str) -> Result<String, String> {
 }
 
 async fn serve(home: &Path) -> (Child, SocketAddr) {
-    let digest = compile(home, GUEST).await;
+    start(home, &compile(home, GUEST).await.unwrap(), &[])
+}
+
+fn start(home: &Path, digest: &str, env: &[(&str, &str)]) -> (Child, SocketAddr) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
 
     let mut command = Command::new(PROGRAM);
-    command.args(["--http", ".", &digest.unwrap()]).env_clear();
+    command.args(["--http", ".", digest]).env_clear();
     command
+        .envs(env.iter().copied())
         .stdin(OwnedFd::from(listener))
         .stderr(Stdio::piped());
     (

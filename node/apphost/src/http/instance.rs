@@ -1,6 +1,6 @@
 //! Runs one request in an instance of its own, within limits of time.
 
-use std::{future::poll_fn, io, pin::pin, task::Poll, time::Duration};
+use std::{future::poll_fn, io, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, stream};
@@ -20,10 +20,14 @@ use wasmtime_wasi_http::{
 };
 
 use super::{
+    buckets::Buckets,
+    calls::StoreCalls,
+    imports::Imports,
     instances::{Instances, VisitorShare},
     memory::{GrowthTurn, MemoryAccount, MemoryPools},
     outgoing::Services,
     output::GuestOutput,
+    secrets::{Secrets, SecretsCache},
 };
 use crate::sys::cpu_time;
 
@@ -31,6 +35,7 @@ use crate::sys::cpu_time;
 const CPU_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// Maximum wait for a free instance, and from the last byte of a request to its response.
+/// Calls to the store restart the latter.
 const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Maximum pause in a response, and maximum life of the instance after it.
@@ -46,20 +51,29 @@ const SLICE_BYTES: usize = 64 << 10;
 
 pub(super) struct LoadedComponent {
     pub(super) proxy: ProxyPre<InstanceState>,
-    pub(super) env: Vec<(String, String)>,
+    pub(super) env: Arc<[(String, String)]>,
     /// Permits of `instances` that one instance takes.
     pub(super) weight: u32,
     pub(super) instances: Instances,
     pub(super) memory: MemoryPools,
     pub(super) services: Services,
+    pub(super) calls: StoreCalls,
+    pub(super) secrets: SecretsCache,
 }
 
 impl Handler for LoadedComponent {
     async fn handle(&self, request: Request<DrainedBody>) -> Response<Body> {
         let label = format!("{} {}", request.method(), request.uri().path());
-        self.run(request, &label)
-            .await
-            .unwrap_or_else(|status| plain(status, &status.to_string()))
+        let result = match self.secrets.current().await {
+            Ok(secrets) => self.run(request, &label, secrets).await,
+            Err(fault) => {
+                log(format!(
+                    "opus: {label} failed: cannot read the secrets: {fault}"
+                ));
+                Err(StatusCode::SERVICE_UNAVAILABLE)
+            }
+        };
+        result.unwrap_or_else(|status| plain(status, &status.to_string()))
     }
 }
 
@@ -68,6 +82,7 @@ impl LoadedComponent {
         &self,
         request: Request<DrainedBody>,
         label: &str,
+        secrets: Arc<Secrets>,
     ) -> Result<Response<Body>, StatusCode> {
         let share = self.instances.share_of(request.extensions().get().copied());
         let place = share.enter();
@@ -83,7 +98,7 @@ impl LoadedComponent {
         let (progress, mut patience) = watch::channel(RESPONSE_WAIT_MAX);
         let upload = progress.clone();
         let request = request.map(|body| body.inspect_frame(move |_| upload.send_modify(|_| ())));
-        let mut store = self.store(share);
+        let mut store = self.store(share, &secrets, progress.clone());
         let turn = store.data().memory.turn();
         let (sender, response) = oneshot::channel();
         let request = store
@@ -127,18 +142,28 @@ impl LoadedComponent {
         Err(StatusCode::INTERNAL_SERVER_ERROR)
     }
 
-    fn store(&self, share: VisitorShare) -> Store<InstanceState> {
+    fn store(
+        &self,
+        share: VisitorShare,
+        secrets: &Arc<Secrets>,
+        progress: watch::Sender<Duration>,
+    ) -> Store<InstanceState> {
+        let buckets = Buckets::new(self.calls.for_request(progress), !secrets.has_store);
+        let imports = Imports::new(buckets, Arc::clone(&self.env), Arc::clone(secrets));
+
         // A new context has no directories, and denies sockets and name lookups.
         let mut wasi = WasiCtx::builder();
-        wasi.envs(&self.env).max_random_size(CALL_BYTES_MAX as u64);
-        wasi.stdout(GuestOutput::default());
-        wasi.stderr(GuestOutput::default());
+        wasi.envs(&imports.variables())
+            .max_random_size(CALL_BYTES_MAX as u64);
+        wasi.stdout(GuestOutput::new(Arc::clone(secrets)));
+        wasi.stderr(GuestOutput::new(Arc::clone(secrets)));
         let mut state = InstanceState {
             wasi: wasi.build(),
             http: WasiHttpCtx::new(),
             table: ResourceTable::new(),
             memory: self.memory.account(share),
             services: self.services.clone(),
+            imports,
         };
         state.table.set_max_capacity(RESOURCES_MAX);
         let mut store = Store::new(self.proxy.engine(), state);
@@ -219,6 +244,13 @@ pub struct InstanceState {
     table: ResourceTable,
     memory: MemoryAccount,
     services: Services,
+    imports: Imports,
+}
+
+impl InstanceState {
+    pub(super) fn imports(&mut self) -> &mut Imports {
+        &mut self.imports
+    }
 }
 
 impl WasiView for InstanceState {

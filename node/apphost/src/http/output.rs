@@ -1,13 +1,17 @@
 //! Passes a guest's output to the log in whole lines, so that concurrent requests do not mix.
+//! Secrets in it are masked.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use opus_text::terminal;
 use opus_web::log;
 use wasmtime_wasi::{
     cli::{IsTerminal, StdoutStream},
     p2::{OutputStream, Pollable, StreamResult},
 };
+
+use super::secrets::Secrets;
 
 /// Maximum output for each stream and request, bytes. The rest is dropped.
 const OUTPUT_BYTES_MAX: usize = 16 << 10;
@@ -19,12 +23,57 @@ pub(super) struct GuestOutput(Arc<Mutex<PartialLine>>);
 struct PartialLine {
     text: Vec<u8>,
     total_bytes: usize,
+    secrets: Arc<Secrets>,
+}
+
+impl GuestOutput {
+    pub(super) fn new(secrets: Arc<Secrets>) -> Self {
+        Self(Arc::new(Mutex::new(PartialLine {
+            text: Vec::new(),
+            total_bytes: 0,
+            secrets,
+        })))
+    }
+
+    /// Writes `text` as one line, with its line breaks and control characters escaped.
+    pub(super) fn write_line(&self, text: &str) {
+        let mut line = self.line();
+        if line.total_bytes > OUTPUT_BYTES_MAX {
+            return;
+        }
+
+        // Escapes would hide a secret from the mask.
+        let text = line.secrets.mask(text);
+        let text = &text[..text.floor_char_boundary(OUTPUT_BYTES_MAX)];
+        line.push(format!("{}\n", terminal::line(text)).as_bytes());
+    }
+
+    fn line(&self) -> MutexGuard<'_, PartialLine> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl PartialLine {
+    fn push(&mut self, bytes: &[u8]) {
+        let room = OUTPUT_BYTES_MAX.saturating_sub(self.total_bytes);
+        self.total_bytes = self.total_bytes.saturating_add(bytes.len());
+        self.text.extend(bytes.iter().take(room));
+
+        if let Some(end) = self.text.iter().rposition(|&byte| byte == b'\n') {
+            self.log(&self.text[..end]);
+            self.text.drain(..=end);
+        }
+    }
+
+    fn log(&self, text: &[u8]) {
+        log(self.secrets.mask(&String::from_utf8_lossy(text)));
+    }
 }
 
 impl Drop for PartialLine {
     fn drop(&mut self) {
         if !self.text.is_empty() {
-            log(String::from_utf8_lossy(&self.text));
+            self.log(&self.text);
         }
         if self.total_bytes > OUTPUT_BYTES_MAX {
             log(format!("opus: output cut at {OUTPUT_BYTES_MAX} bytes"));
@@ -34,17 +83,7 @@ impl Drop for PartialLine {
 
 impl OutputStream for GuestOutput {
     fn write(&mut self, bytes: Bytes) -> StreamResult<()> {
-        let mut line = self
-            .0
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
-        let room = OUTPUT_BYTES_MAX.saturating_sub(line.total_bytes);
-        line.total_bytes = line.total_bytes.saturating_add(bytes.len());
-        line.text.extend(bytes.iter().take(room));
-        if let Some(end) = line.text.iter().rposition(|&byte| byte == b'\n') {
-            log(String::from_utf8_lossy(&line.text[..end]));
-            line.text.drain(..=end);
-        }
+        self.line().push(&bytes);
         Ok(())
     }
 

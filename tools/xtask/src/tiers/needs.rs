@@ -67,6 +67,7 @@ fn script(need: &str) -> &'static str {
         "root" => "unshare --mount true",
         "a loop device" => LOOP_DEVICE,
         "data" => r#"test -d "${OPUS_DATA:-../shared/data}""#,
+        "components" => r#"test -f "${OPUS_COMPONENTS:-../shared/state-component}/spin.wasm""#,
         "releases" => RELEASES,
         "pip" => PIP,
         // System call 444 returns the version of Landlock. Version 4 can restrict ports.
