@@ -1,7 +1,7 @@
 //! Carries the stores along when a stopped node moves to another directory.
 
 use std::{
-    fs,
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -26,7 +26,8 @@ pub(crate) fn copy_stores(old: &Path, new: &Path) -> Result<Option<PathBuf>, Bac
     for entry in WalkDir::new(&from).follow_links(true) {
         let entry = entry.map_err(|error| failed("read", &from)(error.into()))?;
         let name = entry.path().strip_prefix(&from);
-        let copy = staged.join(name.expect("a walk stays below its root"));
+        let name = name.map_err(|error| failed("read", &from)(io::Error::other(error)))?;
+        let copy = staged.join(name);
 
         if entry.file_type().is_dir() {
             state::create_dir(&copy).map_err(failed("write to", new))?;

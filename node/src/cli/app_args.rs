@@ -182,7 +182,7 @@ pub(super) struct PermitArgs {
     /// Name or peer id of the node that gets the permit
     #[arg(long, value_name = "PEER")]
     pub(super) node: String,
-    /// Role of that node; connect is for the clients of a private service, read and write for a store
+    /// Role of that node; connect is for clients of a private service, read and write for a store
     #[arg(long, ignore_case = true)]
     #[arg(value_parser = ["send", "serve", "receive", "connect", "read", "write"])]
     pub(super) role: String,

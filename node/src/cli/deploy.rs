@@ -314,9 +314,11 @@ impl Deployment<'_> {
         }
 
         let first = self.first_spec(name, known)?;
-        if let Some(store) = &self.store {
-            let service = live.filter(|spec| spec.kind == AppKind::Service);
-            let mut next = service.unwrap_or(&first).clone();
+        let mut next = live.unwrap_or(&first).clone();
+        // Another kind is refused below.
+        if let Some(store) = &self.store
+            && next.kind == AppKind::Service
+        {
             next.version = known.map_or(1, |spec| spec.version.saturating_add(1));
             self.describe(&mut next);
             store.prepare(&next).await?;

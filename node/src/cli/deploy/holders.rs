@@ -16,7 +16,7 @@ pub(super) fn permit_holders(
     mut hosts: BTreeSet<NodeId>,
 ) {
     let (network, serial) = (client.welcome().network, spec.serial());
-    let has_named_hosts = spec.is_private() || spec.state.is_some();
+    let has_named_hosts = spec.requires(PermitRole::Serve);
     let Some(content) = &mut spec.content else {
         return;
     };

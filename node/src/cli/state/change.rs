@@ -1,12 +1,12 @@
 //! Takes a store to the table that a command wants.
 //!
 //! The order of the steps keeps an interrupted command safe, and lets a repeated one complete it:
-//! ask the hosts, deploy the table, wait until exactly its hosts vote, and only then clear `former`.
+//! ask the hosts, deploy the table, wait until exactly its hosts vote, and then clear `former`.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use opus_apps::{Access, Allowed, PeerName, PermitRole, Spec, State};
+use opus_apps::{Access, Allowed, PeerName, Spec, State};
 use opus_ipc::{
     Code,
     client::{CallError, Client},
@@ -216,7 +216,7 @@ impl<'a> StoreChange<'a> {
     }
 }
 
-/// Puts the table that an older tool has dropped back into `spec`, if its hosts have a store.
+/// Puts the table that an update has dropped back into `spec`, if its hosts have a store.
 ///
 /// Errors: the hosts cannot be asked, so a store may exist.
 pub(in crate::cli) async fn recover_table(
@@ -224,7 +224,8 @@ pub(in crate::cli) async fn recover_table(
     owner: &Owner,
     spec: &mut Spec,
 ) -> Result<(), Failure> {
-    let may_have_store = spec.requires(PermitRole::Serve) && !spec.retired;
+    // A store needs `[access]`, which no update can drop.
+    let may_have_store = spec.access.is_some() && !spec.retired;
     if spec.state.is_some() || !may_have_store || !client.has_feature(STATE_FEATURE) {
         return Ok(());
     }

@@ -51,35 +51,25 @@ pub(in crate::cli) fn warn_of_revoked_hosts(spec: &Spec) {
     }
 }
 
-/// Warns of what a spec that the owner has written by hand does to the store of `old`.
+/// Warns of what a spec from a file, which cannot have `[state]`, does to the store of `old`.
 pub(in crate::cli) fn warn_of_update(old: &Spec, new: &Spec) {
-    let Some(table) = old.state.as_deref() else {
-        return;
-    };
-    if old.retired || new.retired {
+    // The node refuses a version that drops `[content]`.
+    if old.state.is_none() || old.content.is_some() || old.retired || new.retired {
         return;
     }
-    let mend = format!("`opus-node state create {}`", new.name);
 
-    match new.state.as_deref() {
-        None => warn(&format!(
-            "this version lacks [state]; the hosts keep the store, and {mend} puts the table back"
-        )),
-        Some(next) if next.group != table.group => {
-            warn("this version names another state.group, so the hosts give up the store");
-        }
-        Some(next) if table.members().any(|node| !next.has_member(node)) => warn(&format!(
-            "this version drops a host at once, which can lose the majority; move a store with \
-             {mend} and --host"
-        )),
-        Some(_) => {}
-    }
-
-    if new.serial() > old.serial() {
+    if new.state.is_none() {
         warn(&format!(
-            "the new serial voids all permits for the store, and those of the hosts to run its \
-             component; {mend} renews the latter"
+            "this version lacks [state]; the hosts keep the store, and `opus-node state create {}` \
+             puts the table back",
+            new.name
         ));
     }
-    warn_of_revoked_hosts(new);
+    if new.serial() > old.serial() {
+        warn("the new serial also voids all permits to read and write the store");
+    }
+    warn_of_revoked_hosts(&Spec {
+        state: old.state.clone(),
+        ..new.clone()
+    });
 }

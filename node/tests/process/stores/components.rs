@@ -1,0 +1,111 @@
+//! `deploy` with `--state` and `--allow`.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use super::{AT_OWNER, HOSTING, host_flags, own, own_fails, own_json, table};
+use crate::{
+    bench::{Bench, Release, TCP, code, ends, errors, until},
+    hosting::with_component,
+};
+
+const DEPLOY: &str = "deploy www --name api";
+
+async fn content(bench: &Bench) -> Value {
+    own_json(bench, "app show api").await["spec"]["content"].take()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs opus-apphost; only waits"]
+async fn updates_keep_the_store_while_a_host_is_down() {
+    let bench = with_component();
+    let [_owner, first, second, mut third] = bench.nodes(["a", "b", "c", "d"], HOSTING).await;
+    let hosts = host_flags(&[&first, &second, &third]).await;
+    let options = "--state --state-max 1MiB --allow https://Example.org";
+    let deployed = own_json(&bench, &format!("{DEPLOY} {options} {hosts}")).await;
+    assert_eq!(deployed["holders"], 3);
+    own(&bench, "state set api k one").await;
+    let founded = table(&bench).await;
+
+    third.kill().await;
+    for update in [
+        format!("{DEPLOY} --env colour=blue"),
+        format!("{DEPLOY} --env colour=red --state {hosts}"),
+        "deploy --rollback --name api".to_owned(),
+    ] {
+        assert_eq!(own_json(&bench, &update).await["holders"], 2, "{update}");
+        assert_eq!(table(&bench).await, founded);
+        assert_eq!(content(&bench).await["allow"], json!(["example.org:443"]));
+    }
+
+    let hosts = host_flags(&[&first, &second]).await;
+    own(&bench, &format!("state create api {hosts}")).await;
+    assert_eq!(content(&bench).await["copies"], 2);
+    own(&bench, &format!("{DEPLOY} --allow none")).await;
+    assert!(content(&bench).await["allow"].is_null());
+    assert_eq!(own(&bench, "state get api k").await, "one");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs opus-apphost"]
+async fn component_takes_over_a_store_but_a_site_gets_none() {
+    let bench = with_component();
+    let _node = bench.local("a", "").await;
+    own_fails(
+        &bench,
+        &format!("{DEPLOY} --staleness 1s"),
+        2,
+        "need --state",
+    )
+    .await;
+
+    own(&bench, "state create api").await;
+    own(&bench, "state set api k one").await;
+    own(&bench, DEPLOY).await;
+    assert_eq!(own(&bench, "state get api k").await, "one");
+
+    fs::create_dir(bench.path("site")).unwrap();
+    bench.replace("site/index.html", "page");
+    let site = "deploy site --name site --copies 0";
+    own_fails(&bench, &format!("{site} --state"), 2, "for components").await;
+    let line = format!("{site} --allow https://example.org");
+    own_fails(&bench, &line, 2, "for components").await;
+    own(&bench, site).await;
+    own_fails(&bench, "state create site", 2, "static site").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs releases, opus-apphost; only waits"]
+async fn released_version_neither_hosts_nor_harms_a_store() {
+    let bench = with_component();
+    let released = Release::THIRD.node();
+    let flags = format!("--listen {TCP} --no-mdns {HOSTING}");
+    let old = bench.unstarted_by(&released, "old", &flags).started().await;
+    let _owner = bench.join("a", &old, "").await;
+    let host = bench.join("b", &old, HOSTING).await;
+
+    let line = format!("{DEPLOY} --state {}", host_flags(&[&old]).await);
+    own_fails(&bench, &line, 1, &old.id().await).await;
+    let hosts = host_flags(&[&host]).await;
+    own(&bench, &format!("{DEPLOY} --state --private {hosts}")).await;
+    own(&bench, "state set api k one").await;
+    let founded = table(&bench).await;
+
+    let _late = bench.join("c", &old, "").await;
+    until("the spec", async || {
+        code(&bench.run("--socket c/s state get api k").await) == 0
+    })
+    .await;
+
+    let line = format!("{AT_OWNER} {DEPLOY} --env by=release");
+    let update = ends(&line, bench.command_of(&released, &line).output()).await;
+    let update = update.unwrap();
+    assert_eq!(code(&update), 0, "{}", errors(&update));
+    assert!(table(&bench).await.is_null());
+    assert_eq!(bench.text("--socket b/s state get api k").await, "one");
+
+    own(&bench, &format!("{DEPLOY} --state")).await;
+    assert_eq!(table(&bench).await, founded);
+    assert_eq!(own(&bench, "state get api k").await, "one");
+}

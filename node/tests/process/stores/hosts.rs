@@ -1,0 +1,114 @@
+//! Choosing, changing and losing the hosts of a store.
+
+use serde_json::json;
+
+use super::{AT_OWNER, HOSTING, host_flags, own, own_fails, own_json, table, with_store};
+use crate::bench::{Bench, assert_has, code, errors, until};
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
+async fn store_moves_and_replaces_a_dead_host() {
+    let (bench, owner) = with_store("").await;
+    let first = bench.join("b", &owner, HOSTING).await;
+    let second = bench.join("c", &owner, HOSTING).await;
+    let mut third = bench.join("d", &owner, HOSTING).await;
+    let unwilling = bench.join("e", &owner, "").await;
+    own(&bench, "state add api n").await;
+    let founded = table(&bench).await;
+
+    let hosts = host_flags(&[&first, &unwilling]).await;
+    let line = format!("state create api {hosts}");
+    own_fails(&bench, &line, 1, &unwilling.id().await).await;
+    assert_eq!(table(&bench).await, founded);
+
+    let hosts = host_flags(&[&first, &second, &third]).await;
+    own(&bench, &format!("state create api {hosts}")).await;
+    assert_eq!(own(&bench, "state add api n").await, "2\n");
+
+    third.kill().await;
+    let hosts = host_flags(&[&first, &second, &owner]).await;
+    own(&bench, &format!("state create api {hosts}")).await;
+    assert_eq!(own(&bench, "state add api n").await, "3\n");
+
+    let moved = table(&bench).await;
+    let ids = [first.id().await, second.id().await, owner.id().await];
+    assert_eq!(moved["hosts"], json!(ids));
+    assert_eq!(moved["group"], founded["group"]);
+    assert!(moved["former"].is_null());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn simultaneous_commands_found_one_store() {
+    let bench = Bench::new();
+    let _nodes = bench.nodes(["a", "b"], HOSTING).await;
+    bench.text("id new --out key").await;
+
+    let (here, there) = tokio::join!(
+        bench.run("--socket a/s state create api --key key"),
+        bench.run("--socket b/s state create api --key key"),
+    );
+
+    assert!(code(&here) == 0 || code(&there) == 0, "{}", errors(&here));
+    for failed in [here, there].iter().filter(|output| code(output) != 0) {
+        assert_has(&errors(failed), "another command");
+    }
+    assert_eq!(own(&bench, "state add api n --key key").await, "1\n");
+    let sum = bench.text("--socket b/s state add api n --key key").await;
+    assert_eq!(sum, "2\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn dropped_table_returns_but_a_retired_store_does_not() {
+    let (bench, _node) = with_store("--staleness any").await;
+    own(&bench, "state set api k one").await;
+    let founded = table(&bench).await;
+
+    let spec = "name = \"api\"\nkind = \"service\"\nversion = 9\n[access]\n";
+    bench.replace("api.toml", spec);
+    own(
+        &bench,
+        "app sign api.toml --key .config/opus/owner.key --out api.app",
+    )
+    .await;
+    let updated = bench.run(&format!("{AT_OWNER} app update api.app")).await;
+    assert_has(&errors(&updated), "lacks [state]");
+    assert!(table(&bench).await.is_null());
+
+    own(&bench, "state create api").await;
+    assert_eq!(table(&bench).await, founded);
+    assert_eq!(own(&bench, "state get api k").await, "one");
+
+    own(&bench, "app retire api").await;
+    let again = bench.run(&format!("{AT_OWNER} state create api")).await;
+    assert_has(&errors(&again), "generation 2 starts empty");
+    assert_eq!(own_json(&bench, "state show api").await["keys"], 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn revoking_or_banning_at_a_host_warns() {
+    let (bench, owner) = with_store("").await;
+    let host = bench.join("b", &owner, HOSTING).await;
+    let hosts = host_flags(&[&owner, &host]).await;
+    own(&bench, &format!("state create api {hosts}")).await;
+
+    let key = "--key .config/opus/owner.key";
+    let line = format!("{AT_OWNER} app revoke api --node {} {key}", host.id().await);
+    assert_has(&errors(&bench.run(&line).await), "remains a host");
+    own_fails(
+        &bench,
+        &format!("state create api {hosts}"),
+        1,
+        "is revoked",
+    )
+    .await;
+
+    let banned = bench.run("--socket b/s app ban api").await;
+    assert_has(&errors(&banned), "deletes this node's copy");
+    until("the deletion", async || {
+        crate::disk::bytes_below(&bench.path("b/d/stores")) < 4_096
+    })
+    .await;
+}
