@@ -78,6 +78,8 @@ export interface Node extends AsyncDisposable {
   serve(app: string, ports: Port | Port[], options?: ServeOptions): Promise<Replica>;
   /** Returns a TCP socket that leads to a replica. If the replica dies, the socket is reset. */
   dial(app: string, port?: number, options?: { permit?: Uint8Array | string }): Promise<Socket>;
+  /** Returns a bucket of the replicated store of `app`. Only its methods ask the node. */
+  state(app: string, options?: { bucket?: string; permit?: Uint8Array | string }): Store;
   /**
    * Calls any method of opus-ipc. Waits for a node that restarts, but never repeats a call: a lost
    * one rejects with {@link Interrupted}.
@@ -128,6 +130,91 @@ export interface Replica extends Attachment {
   setReady(ready: boolean): Promise<void>;
   /** Waits until the replica is closed. Rejects if the node is gone or has ended it. */
   wait(): Promise<void>;
+}
+
+/**
+ * One bucket of an application's store. No call is ever repeated. A commit that rejects with
+ * {@link Interrupted}, or with the code `deadline`, may still take effect, at most once.
+ */
+export interface Store {
+  /** Returns a value; undefined if the key is absent. */
+  get(key: string, options?: ReadOptions): Promise<Entry | undefined>;
+  /** Reads up to 128 keys at one revision. */
+  getMany(keys: Iterable<string>, options?: ReadOptions): Promise<(Entry | undefined)[]>;
+  /** Returns the keys that begin with `prefix`, in order. Each 1,000 are one read. */
+  list(prefix?: string, options?: ReadOptions & { after?: string }): Promise<string[]>;
+  /**
+   * Applies up to 128 changes, or none. Each key of `ifRev` must have that revision, where 0 means
+   * absent. Otherwise this rejects with the code `exists`.
+   */
+  commit(
+    changes: Iterable<Change>,
+    options?: { ifRev?: Record<string, number> | Map<string, number> },
+  ): Promise<Committed>;
+  /** Stores a value, and returns the key's new revision. */
+  set(key: string, value: Value, options?: { ifRev?: number }): Promise<number>;
+  /** Removes a key, if it exists. */
+  delete(key: string, options?: { ifRev?: number }): Promise<void>;
+  /** Adds `amount`, or 1, to a counter of decimal text. Returns the sum; a bigint from 2^53. */
+  add(
+    key: string,
+    amount?: number | bigint,
+    options?: { ifRev?: number },
+  ): Promise<number | bigint>;
+  /** Returns the size and the hosts of the whole store. */
+  show(): Promise<StoreView>;
+}
+
+export interface ReadOptions {
+  /** Reads this host's copy, however old. */
+  local?: boolean;
+}
+
+/** Bytes, or text that is stored as UTF-8. */
+export type Value = string | ArrayBuffer | ArrayBufferView;
+
+/** One operation of a commit. */
+export type Change =
+  | readonly [op: "set", key: string, value: Value]
+  | readonly [op: "delete", key: string]
+  | readonly [op: "add", key: string, amount: number | bigint];
+
+/** A stored value. */
+export interface Entry {
+  value: Buffer;
+  /** The revision of its last change, for a condition. */
+  rev: number;
+}
+
+export interface Committed {
+  /** The revision of the changed keys. */
+  rev: number;
+  /** The result of each `add`; a bigint from 2^53. */
+  sums: (number | bigint)[];
+}
+
+/** The result of `state.show`, with the names of opus-ipc. */
+export interface StoreView {
+  /** Starts at 1, and rises with each restore. */
+  generation: number;
+  rev: number;
+  keys: number;
+  /** Bytes that count for the quota, `bytes_max`. */
+  bytes: number;
+  bytes_max: number;
+  /** Maximum age of a read. Undefined means any. */
+  staleness_ms?: number;
+  hosts: StoreHost[];
+}
+
+export interface StoreHost {
+  /** Its peer id. */
+  node: string;
+  role: "leader" | "follower" | "joining" | "down";
+  /** Log entries that it has yet to apply. */
+  behind: number;
+  /** Why it is down. */
+  problem?: string;
 }
 
 /** The items of a streaming method. It ends with its connection, and is not reopened. */

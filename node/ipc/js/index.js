@@ -4,6 +4,7 @@
 const { Attachment } = require("./lib/attachment.js");
 const { Connection, Stream, patiently } = require("./lib/connection.js");
 const { OpusError, Refused, NodeGone, Interrupted, Closed } = require("./lib/errors.js");
+const { Store } = require("./lib/state.js");
 const { connectDirectly, openTunnel } = require("./lib/tunnel.js");
 const { Wire, socketPaths } = require("./lib/wire.js");
 
@@ -81,13 +82,17 @@ class Node {
     });
   }
 
+  state(app, { bucket, permit } = {}) {
+    const call = async (method, params) => {
+      if (this.#connection.lost) await this.#reconnect();
+      this.#connection.wire.require("state", "a store");
+      return this.#connection.call(method, params);
+    };
+    return new Store(call, { app, bucket, permit: toPermit(permit) });
+  }
+
   async call(method, params = {}) {
-    if (this.#connection.lost) {
-      this.#connecting ??= patiently(this.#patience, () => this.#openWire())
-        .then((wire) => (this.#connection = new Connection(wire)))
-        .finally(() => (this.#connecting = undefined));
-      await this.#connecting;
-    }
+    if (this.#connection.lost) await this.#reconnect();
     if (STREAMS.includes(method)) return new Stream(this.#connection, method, params);
     return this.#connection.call(method, params);
   }
@@ -105,6 +110,13 @@ class Node {
 
   #check() {
     if (this.#isClosed) throw new Closed("the connection to the node is closed");
+  }
+
+  #reconnect() {
+    this.#connecting ??= patiently(this.#patience, () => this.#openWire())
+      .then((wire) => (this.#connection = new Connection(wire)))
+      .finally(() => (this.#connecting = undefined));
+    return this.#connecting;
   }
 
   async #openWire() {

@@ -7,7 +7,7 @@ use self::shell::{HAS_NODE_JS, HAS_PYTHON, require, run};
 use super::bench::{Bench, Release};
 
 const PYTHON_SUITE: &str = "PYTHONPATH=$PWD/site python3 -m unittest -v";
-const JAVASCRIPT_SUITE: &str = "node inbox.test.mjs\nnode client.test.mjs";
+const JAVASCRIPT_SUITE: &str = "node inbox.test.mjs\nnode client.test.mjs\nnode state.test.mjs";
 
 async fn run_against_releases(bench: &Bench, suite: &str) {
     for release in Release::all() {
@@ -18,7 +18,7 @@ async fn run_against_releases(bench: &Bench, suite: &str) {
             _ => "",
         };
         let variables = format!(
-            "{lacks} NODE_IGNORES_DELAY=1 NODE_PROGRAM='{}'",
+            "{lacks} NODE_IGNORES_DELAY=1 NODE_LACKS_STATE=1 NODE_PROGRAM='{}'",
             release.node().display()
         );
         run(bench, &format!("export {variables}\n{suite}")).await;

@@ -6,10 +6,13 @@
 """
 
 from . import aio
+from ._state import Change, Committed, Entry
 from ._sync import Node, Peer, Publisher, Replica, Stream, Subscriber, connect
+from ._sync_state import Store
 from ._types import Closed, Error, Frame, Interrupted, Member, NodeGone, Refused
 
 __all__ = [
     "Closed", "Error", "Frame", "Interrupted", "Member", "Node", "NodeGone", "Peer", "Publisher",
     "Refused", "Replica", "Stream", "Subscriber", "aio", "connect",
+    "Change", "Committed", "Entry", "Store",
 ]

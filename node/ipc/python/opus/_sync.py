@@ -15,6 +15,7 @@ from collections import deque
 from typing import Any, Awaitable, Callable, Generic, TypeVar
 
 from . import _attachment, aio
+from ._sync_state import Store
 from ._types import Frame, Member
 
 T = TypeVar("T")
@@ -288,6 +289,12 @@ class Node(_Blocking):
         sock = self._run(lambda: self._inner.dial(app, port, permit=permit))
         sock.settimeout(socket.getdefaulttimeout())
         return sock
+
+    def state(
+        self, app: str, *, bucket: str | None = None, permit: bytes | str | None = None
+    ) -> Store:
+        """Returns a bucket of the replicated store of `app`. Only its methods ask the node."""
+        return Store(self._inner.state(app, bucket=bucket, permit=permit), self._run)
 
     def call(self, method: str, /, **params: Any) -> Any:
         """Calls any method of opus-ipc. Streaming methods return a `Stream`; `as_` means `as`.

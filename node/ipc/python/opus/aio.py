@@ -15,12 +15,14 @@ from typing import Any, AsyncIterator, Awaitable, Coroutine, Generator, Generic,
 
 from ._attachment import Attachment, Peer, Publisher, Replica, Subscriber
 from ._connection import Connection, Stream, Wire, patiently, socket_paths
+from ._state import Change, Committed, Entry, Store
 from ._tunnel import Tunnel, connect_directly, open_tunnel
 from ._types import Closed, Error, Frame, Interrupted, Member, NodeGone, Refused
 
 __all__ = [
     "Closed", "Error", "Frame", "Interrupted", "Member", "Node", "NodeGone", "Opening", "Peer",
     "Publisher", "Refused", "Replica", "Stream", "Subscriber", "connect",
+    "Change", "Committed", "Entry", "Store",
 ]
 
 T = TypeVar("T")
@@ -174,6 +176,19 @@ class Node:
             return tunnel.socket
 
         return await self._until_closed(patiently(self._patience, attempt))
+
+    def state(
+        self, app: str, *, bucket: str | None = None, permit: bytes | str | None = None
+    ) -> Store:
+        """Returns a bucket of the replicated store of `app`. Only its methods ask the node."""
+
+        async def call(method: str, params: dict[str, Any]) -> Any:
+            if self._connection.lost:
+                await self._until_closed(patiently(self._patience, self._reconnect))
+            self._connection.wire.require("state", "a store")
+            return await self._connection.call(method, params)
+
+        return Store(call, app, bucket, permit)
 
     async def call(self, method: str, /, **params: Any) -> Any:
         """Calls any method of opus-ipc. Streaming methods return a `Stream`; `as_` means `as`.

@@ -1,0 +1,173 @@
+// An application's replicated store; index.d.ts describes it.
+"use strict";
+
+const { Refused } = require("./errors.js");
+
+/** @import { Change, Committed, Entry, ReadOptions, StoreView, Value } from "../index.js" */
+/** @typedef {{ ifRev?: number }} Condition */
+
+const CALL_KEYS_MAX = 128;
+
+class Store {
+  #call;
+  #params;
+
+  /**
+   * @param {(method: string, params: object) => Promise<any>} call Never repeats a call.
+   * @param {{ app: string, bucket?: string, permit?: Uint8Array }} params
+   */
+  constructor(call, params) {
+    this.#call = call;
+    this.#params = params;
+  }
+
+  /**
+   * @param {string} key
+   * @param {ReadOptions} [options]
+   */
+  async get(key, options) {
+    return (await this.getMany([key], options))[0];
+  }
+
+  /**
+   * @param {Iterable<string>} keys
+   * @param {ReadOptions} [options]
+   * @returns {Promise<(Entry | undefined)[]>}
+   */
+  async getMany(keys, { local } = {}) {
+    if (typeof keys === "string") throw new TypeError("getMany takes several keys, and get one");
+    const params = { keys: limited([...keys], "keys"), local };
+
+    /** @type {{ values: (Entry | null)[] }} */
+    const { values } = await this.#request("state.get", params);
+    return values.map((entry) => entry ?? undefined);
+  }
+
+  /**
+   * @param {string} [prefix]
+   * @param {ReadOptions & { after?: string }} [options]
+   */
+  async list(prefix, { after, local } = {}) {
+    /** @type {string[]} */
+    const keys = [];
+    for (;;) {
+      const params = { prefix, after: keys.at(-1) ?? after, local };
+      const page = await this.#request("state.list", params);
+      keys.push(...page.keys);
+      if (!page.more || page.keys.length === 0) return keys;
+    }
+  }
+
+  /**
+   * @param {Iterable<Change>} changes
+   * @param {{ ifRev?: Record<string, number> | Map<string, number> }} [options]
+   * @returns {Promise<Committed>}
+   */
+  async commit(changes, { ifRev = {} } = {}) {
+    const conditions = ifRev instanceof Map ? [...ifRev] : Object.entries(ifRev);
+    return this.#request("state.commit", {
+      if: limited(conditions, "conditions"),
+      ops: limited(Array.from(changes, toOp), "operations"),
+    });
+  }
+
+  /**
+   * @param {string} key
+   * @param {Value} value
+   * @param {Condition} [options]
+   */
+  async set(key, value, options) {
+    return (await this.#change(["set", key, value], options)).rev;
+  }
+
+  /**
+   * @param {string} key
+   * @param {Condition} [options]
+   */
+  async delete(key, options) {
+    await this.#change(["delete", key], options);
+  }
+
+  /**
+   * @param {string} key
+   * @param {number | bigint} [amount]
+   * @param {Condition} [options]
+   */
+  async add(key, amount = 1, options) {
+    return (await this.#change(["add", key, amount], options)).sums[0];
+  }
+
+  /** @returns {Promise<StoreView>} */
+  show() {
+    return this.#request("state.show", { bucket: undefined });
+  }
+
+  /**
+   * @param {Change} change
+   * @param {Condition} [options]
+   */
+  #change(change, { ifRev } = {}) {
+    return this.commit([change], { ifRev: ifRev === undefined ? {} : { [change[1]]: ifRev } });
+  }
+
+  /**
+   * @param {string} method
+   * @param {object} params
+   */
+  #request(method, params) {
+    return this.#call(method, { ...this.#params, ...params });
+  }
+}
+
+/** @param {Change} change */
+function toOp(change) {
+  if (change[0] === "set" && change.length === 3) {
+    return { op: "set", key: change[1], value: toBytes(change[2]) };
+  }
+  if (change[0] === "delete" && change.length === 2) return { op: "delete", key: change[1] };
+  if (change[0] === "add" && change.length === 3) {
+    return { op: "add", key: change[1], value: toAmount(change[2]) };
+  }
+  throw new TypeError('a change is ["set", key, value], ["delete", key] or ["add", key, amount]');
+}
+
+/** @param {Value} value */
+function toBytes(value) {
+  if (typeof value === "string") return Buffer.from(value);
+  if (value instanceof ArrayBuffer) return Buffer.from(value);
+  if (!ArrayBuffer.isView(value)) throw new TypeError("a value is bytes or text");
+  return Buffer.from(value.buffer, value.byteOffset, value.byteLength);
+}
+
+/**
+ * Beyond 64 bits, a bigint gets a tag in CBOR, at which the node would close the connection.
+ * @param {number | bigint} amount
+ */
+function toAmount(amount) {
+  if (Number.isSafeInteger(amount)) return amount;
+  if (typeof amount === "bigint" && BigInt.asIntN(64, amount) === amount) return amount;
+  throw refusal("bad_request", "add takes a signed integer of 64 bits", "from 2^53, use a bigint");
+}
+
+/**
+ * The node checks this too, but it closes the connection at a very long list.
+ * @template T
+ * @param {T[]} items
+ * @param {string} what
+ */
+function limited(items, what) {
+  if (items.length <= CALL_KEYS_MAX) return items;
+  const msg = `the call has ${items.length} ${what}; the limit is ${CALL_KEYS_MAX}`;
+  throw refusal("too_large", msg, "split it into several calls");
+}
+
+/**
+ * @param {string} code
+ * @param {string} msg
+ * @param {string} help
+ */
+function refusal(code, msg, help) {
+  return new Refused({ code, msg, help, retry_ms: undefined });
+}
+
+module.exports = { Store };
