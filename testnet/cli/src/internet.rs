@@ -9,7 +9,7 @@ use opus_report::console::Say;
 /// Options of `internet`.
 #[derive(Args, Debug)]
 pub(crate) struct InternetArgs {
-    /// Cases to run [default: all but soak, conference and town-cpu]
+    /// Cases to run [default: all but soak, conference, town-cpu and state-etcd]
     #[arg(value_name = "CASE")]
     cases: Vec<String>,
     /// List the cases with their limits

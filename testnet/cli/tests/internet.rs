@@ -180,6 +180,12 @@ fn replica_follows_a_flash_crowd() {
 }
 
 #[test]
+#[ignore = "needs routers; measures time"]
+fn store_in_homes_survives_each_crash_and_outage() {
+    passes("state-homes");
+}
+
+#[test]
 #[ignore = "needs routers, curl, openssl, pebble, dig; only waits"]
 fn visitors_reach_a_near_and_live_gateway() {
     passes_beside_others("site-gateways");

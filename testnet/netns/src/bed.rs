@@ -16,16 +16,23 @@ use opus_ipc::{
     message::{NodeStatus, Status},
     method::Call,
 };
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::{
+    fs::{FsWord, statfs},
+    process::{Pid, Signal, kill_process},
+};
+use tempfile::TempDir;
 use tokio::{
     process::{Child, Command},
     time::{Instant, sleep, timeout},
 };
 
-use crate::{Home, Internet, Line, internet::PORT};
+use crate::{Home, Internet, Line, internet::PORT, sandbox};
 
 /// Directory of nodes and files, in memory.
 const DIR: &str = "/run/bed";
+
+/// The type that `statfs` reports for a file system in memory.
+const TMPFS: FsWord = 0x0102_1994;
 
 /// File in a host's directory with the output of its other programs, such as `share`.
 pub(crate) const EVENTS: &str = "events";
@@ -145,6 +152,8 @@ pub struct Bed {
     pub(crate) notes: Vec<String>,
     /// Aims that the case missed because of known defects. Each is printed on a line of its own.
     pub(crate) known_misses: Vec<String>,
+    /// Data directories outside of memory. They come last, so that the nodes are killed first.
+    disks: Vec<TempDir>,
 }
 
 #[derive(Debug)]
@@ -166,6 +175,7 @@ impl Bed {
             log,
             notes: Vec::new(),
             known_misses: Vec::new(),
+            disks: Vec::new(),
         })
     }
 
@@ -175,6 +185,22 @@ impl Bed {
             self.net.public(&format!("p{number}"), line)?;
         }
         homes.iter().try_for_each(|home| self.net.home(home))
+    }
+
+    /// Puts a host's data directory into `TMPDIR`, where a sync takes time and a file no memory.
+    pub(crate) fn put_on_disk(&mut self, host: &str) -> anyhow::Result<()> {
+        let disk = TempDir::with_prefix("opus-testnet-")?;
+        let is_in_memory = statfs(disk.path())?.f_type == TMPFS;
+        ensure!(
+            !is_in_memory,
+            "this case needs a disk; set TMPDIR to a directory on one"
+        );
+
+        let data = directory(host).join("data");
+        fs::create_dir_all(&data)?;
+        sandbox::bind(disk.path(), &data)?;
+        self.disks.push(disk);
+        Ok(())
     }
 
     /// Starts nodes on all hosts, and waits until they have found each other.

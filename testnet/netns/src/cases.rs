@@ -28,6 +28,7 @@ mod sessions;
 mod sites;
 pub(crate) mod soak;
 mod ssh;
+mod state;
 mod town;
 
 /// One megabyte.
@@ -112,6 +113,17 @@ cases! {
         "the owner leaves during an update; the old release serves until the new one is whole";
     "site-after-crowd", 120, hosting::after_crowd,
         "that replica leaves after the crowd; then a host loses power, and no request fails";
+
+    "state-homes", 5, state::homes,
+        "a store in three lossy homes stays linearizable while each host crashes and is cut off";
+    "state-move", 300, state::disks::large_move,
+        "a store of 1 GiB moves to a new host while writes continue, within 200 MiB at each node";
+    "state-full-disk", 60, state::disks::full_disk,
+        "`status` names a full disk; the stores lose no write, and continue once there is room";
+    "state-damaged", 60, state::disks::damaged,
+        "a host replaces a damaged copy, and `status` names one that nobody can replace";
+    "state-etcd", 5, state::etcd::compare,
+        "a store keeps up with etcd in speed, latency and recovery, and costs less when idle";
 
     "relay-lost", 20, sessions::relay_lost,
         "a relayed download of 60 MB survives the relay's death and the client's new address";

@@ -27,8 +27,9 @@ const HANG: Duration = Duration::from_secs(900);
 const SOAK: &str = "soak";
 const CONFERENCE: &str = "conference";
 
-/// Runs only by name, because it needs a release build.
+/// The cases that run only by name, because they need a release build.
 const TOWN_CPU: &str = "town-cpu";
+const STATE_ETCD: &str = "state-etcd";
 
 /// Link to the program that is tested.
 pub(crate) const NODE: &str = "/run/opus-node";
@@ -46,7 +47,7 @@ pub(crate) struct Missing {
 /// Choice of cases, and how to run them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// Names of cases; all but `soak`, `conference` and `town-cpu` if empty.
+    /// Names of cases; all but `soak`, `conference`, `town-cpu` and `state-etcd` if empty.
     pub cases: Vec<String>,
     /// The program to test, which is called under the name `opus-node`.
     pub node: PathBuf,
@@ -95,7 +96,8 @@ pub fn run(options: &Options, inside: impl Fn(&Case) -> Vec<OsString>) -> anyhow
 
 fn chosen(names: &[String]) -> anyhow::Result<Vec<&'static Case>> {
     if names.is_empty() {
-        let is_default = |case: &&Case| ![SOAK, CONFERENCE, TOWN_CPU].contains(&case.name);
+        let is_default =
+            |case: &&Case| ![SOAK, CONFERENCE, TOWN_CPU, STATE_ETCD].contains(&case.name);
         return Ok(CASES.iter().filter(is_default).collect());
     }
     let find = |name: &String| {

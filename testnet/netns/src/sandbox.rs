@@ -58,6 +58,11 @@ pub(crate) fn mount_proc() -> anyhow::Result<()> {
     mount("-t proc proc /proc").context("cannot mount /proc")
 }
 
+/// Shows the directory `from` at `to` as well.
+pub(crate) fn bind(from: &Path, to: &Path) -> anyhow::Result<()> {
+    feed(Command::new("mount").arg("--bind").args([from, to]), "")
+}
+
 /// Runs `mount` with the words of `line`.
 pub(crate) fn mount(line: &str) -> anyhow::Result<()> {
     feed(Command::new("mount").args(line.split(' ')), "")

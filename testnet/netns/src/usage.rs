@@ -38,11 +38,8 @@ pub(crate) struct Footprint {
 impl Bed {
     pub(crate) fn footprint(&self, host: &str) -> anyhow::Result<Footprint> {
         let id = self.process_id(host)?;
-        let status = fs::read_to_string(format!("/proc/{id}/status"))?;
-        let mut words = status.split_whitespace().skip_while(|&it| it != "RssAnon:");
-        let memory = words.nth(1).with_context(|| format!("{host} has ended"))?;
         Ok(Footprint {
-            memory_kib: memory.parse()?,
+            memory_kib: memory_kib(id).with_context(|| format!("{host} has ended"))?,
             descriptors: fs::read_dir(format!("/proc/{id}/fd"))?.count(),
         })
     }
@@ -86,6 +83,15 @@ impl Bed {
         }
         Ok(())
     }
+}
+
+/// Resident memory of a process, without the pages of its program's file.
+pub(crate) fn memory_kib(process_id: u32) -> anyhow::Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{process_id}/status"))?;
+    let mut words = status
+        .split_whitespace()
+        .skip_while(|&word| word != "RssAnon:");
+    Ok(words.nth(1).context("the process has no memory")?.parse()?)
 }
 
 /// User and system time: fields 14 and 15. The second field, a name in brackets, may have spaces.
