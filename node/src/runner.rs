@@ -23,6 +23,7 @@ mod directory;
 mod group;
 pub mod launch;
 mod lifecycle;
+mod outbound;
 mod ports;
 mod prepare;
 mod probe;

@@ -75,6 +75,8 @@ pub struct Config {
     pub market: MarketOffer,
     /// Programs that run in slots.
     pub apps: Apps,
+    /// The hosted components that may call the HTTPS servers in their specs.
+    pub outbound: HostingScope,
     /// Listeners for clients that are not nodes.
     pub frontends: Frontends,
     /// The applications that the node forwards traffic for.

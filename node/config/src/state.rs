@@ -38,7 +38,7 @@ pub use self::space::size;
 pub use self::{
     boots::{BOOTS_MAX, Boots, next_boot},
     journal::{Frames, Journal},
-    layout::{COMPONENTS_DIR, CONTENT_DIR, PROGRAMS_DIR},
+    layout::{COMPONENTS_DIR, CONTENT_DIR, PROGRAMS_DIR, STORES_DIR},
     space::Priority,
 };
 
@@ -157,6 +157,16 @@ impl StateDir {
     /// Bytes that hosted content may add. It leaves part of the limit and of the disk to others.
     pub fn room_for_content(&self) -> u64 {
         self.shared.space.room_for_content()
+    }
+
+    /// Sets space aside for the growth of the files in [`STORES_DIR`], in place of the last amount.
+    pub fn reserve_for_stores(&self, bytes: u64) {
+        self.shared.space.reserve_for_stores(bytes);
+    }
+
+    /// Bytes of the limit that a further store may reserve.
+    pub fn room_for_stores(&self) -> u64 {
+        self.shared.space.room()
     }
 
     /// Sets the size of all spools, the unnamed files that hold transfers.

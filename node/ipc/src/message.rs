@@ -21,6 +21,7 @@ pub mod members;
 pub mod names;
 pub mod network;
 pub mod node;
+pub mod outbound;
 pub mod overlay;
 pub mod refresh;
 pub mod relay;

@@ -62,6 +62,9 @@ pub(super) struct LimitArgs {
     /// Deployed sites and components to store and run: all, own or none
     #[arg(long, value_name = "WHAT")]
     hosting: Option<String>,
+    /// Hosted components that may call the HTTPS servers in their specs: all, own or none
+    #[arg(long, value_name = "WHAT")]
+    outbound: Option<String>,
 }
 
 /// One limit in force. Rates are bit/s, the others bytes.
@@ -119,7 +122,7 @@ pub(super) async fn limit(
         .iter()
         .map(|row| (row.name.to_owned(), json!(row)))
         .collect();
-    let policies = [keys::CARRY.name, keys::HOSTING.name].map(|key| {
+    let policies = [keys::CARRY.name, keys::HOSTING.name, keys::OUTBOUND.name].map(|key| {
         let value = config.text(key).unwrap_or(NONE);
         let source = config.get(key).map_or("", |it| &it.origin);
         document.insert(key.to_owned(), json!({"value": value, "source": source}));
@@ -290,6 +293,7 @@ fn params(args: &LimitArgs) -> Result<NodeLimitSet, Failure> {
         (keys::LIMITS_DISK.name, &args.disk),
         (keys::CARRY.name, args.carry.as_slice()),
         (keys::HOSTING.name, args.hosting.as_slice()),
+        (keys::OUTBOUND.name, args.outbound.as_slice()),
     ];
     let mut params = NodeLimitSet::default();
     for (key, words) in options.into_iter().filter(|(_, words)| !words.is_empty()) {
@@ -331,7 +335,7 @@ fn is_rate(name: &str) -> bool {
     matches!(name, "up" | "down")
 }
 
-fn show(to: &mut dyn Write, rows: &[LimitRow<'_>], policies: [[&str; 4]; 2]) -> io::Result<()> {
+fn show(to: &mut dyn Write, rows: &[LimitRow<'_>], policies: [[&str; 4]; 3]) -> io::Result<()> {
     let cells = |texts: [&str; 4]| texts.map(str::to_owned).to_vec();
     let mut lines = vec![cells(["", "limit", "in use", "source"])];
     for row in rows {

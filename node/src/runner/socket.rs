@@ -1,10 +1,15 @@
 //! The private socket through which a process reaches the node, and the rights of hosted ones.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use opus_apps::{AppRef, ContentKind};
 use opus_ipc::{
-    message::{Code, ContentServing, Fault, Role, state::CALL_BYTES_MAX},
+    message::{
+        Code, ContentServing, Fault, Role, outbound::OUTBOUND_FEATURE, state::CALL_BYTES_MAX,
+    },
     serve::{About, Budget, Config, Conn, Extended, Peer, Request, Server, Service},
 };
 use opus_runtime::service::NodeService;
@@ -12,6 +17,7 @@ use tokio::{net::UnixListener, time::sleep};
 
 use super::{
     confine,
+    outbound::Outbound,
     rate_limit::{RateLimited, STORE_METHODS},
     tenant::{Tenant, WorkSample},
 };
@@ -23,7 +29,7 @@ const CONNECTIONS_MAX: usize = 8;
 const HOSTED_FACTOR: u16 = 16;
 /// Maximum bytes that the node buffers for a component.
 const UNSENT_BYTES_MAX: usize = 8 << 20;
-/// Further bytes for a hosted process, whose 32 instances may all wait for a full read of the store.
+/// Further bytes for a hosted process: a full read of the store for each of its 32 instances.
 const STORE_REPLY_BYTES_MAX: usize = 32 * CALL_BYTES_MAX;
 
 /// The server for one process. `hosted`: the kind of content that it serves.
@@ -37,6 +43,7 @@ pub(super) fn server(
     let factor = hosted.map_or(1, |_| HOSTED_FACTOR);
     let service: Arc<dyn Service> = match hosted {
         Some(kind) => Arc::new(HostedRights {
+            outbound: Outbound::new(Arc::clone(&tenant), service.tunnels()),
             service,
             tenant,
             kind,
@@ -73,11 +80,12 @@ pub(super) async fn accept(listener: UnixListener, server: Server, peer: Peer) {
     }
 }
 
-/// Passes on each permitted call of a hosted process, as from a component of the named application.
+/// Passes on each permitted call of a hosted process, as from a component of its application.
 struct HostedRights {
     service: NodeService,
     tenant: Arc<Tenant>,
     kind: ContentKind,
+    outbound: Outbound,
 }
 
 impl Service for HostedRights {
@@ -90,9 +98,13 @@ impl Service for HostedRights {
         if !is_permitted(&own.app, request.name(), app) {
             return request.refuse(denied());
         }
+        if let Extended::TunnelOpenHttps(params, host, reply) = request {
+            return self.outbound.open(&host, params.port, reply);
+        }
+
         let mut conn = Conn::clone(conn);
         conn.peer.role = Role::Component;
-        conn.peer.scope = Some(app.to_owned());
+        conn.peer.scope = Some(own.app.clone());
         if let Extended::ContentReport(totals, _) = &request {
             let components = self.tenant.runner.components();
             components.reported(own.overlay, Duration::ZERO);
@@ -113,7 +125,8 @@ impl Service for HostedRights {
     }
 
     fn added_features(&self) -> &'static [&'static str] {
-        self.service.added_features()
+        static ALL: OnceLock<Vec<&str>> = OnceLock::new();
+        ALL.get_or_init(|| [self.service.added_features(), &[OUTBOUND_FEATURE]].concat())
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod acme;
 mod cache;
+mod client;
 
 use std::{
     error::Error,
@@ -28,7 +29,7 @@ use tokio_rustls::{
     server::TlsStream,
 };
 
-pub use self::acme::AcmeOptions;
+pub use self::{acme::AcmeOptions, client::https_client};
 
 /// First byte of a TLS connection.
 pub const HANDSHAKE: u8 = 0x16;

@@ -54,6 +54,7 @@ pub(super) fn build(
             authority: merged.get(&keys::MARKET_AUTHORITY),
         },
         apps: apps(merged)?,
+        outbound: merged.of(&keys::OUTBOUND),
         frontends: frontends(merged),
         carry: CarryConfig {
             policy: merged.of(&keys::CARRY),

@@ -105,12 +105,14 @@ keys! {
         .or("all").live(),
         "applications to forward traffic for: all, attached, own or nothing";
     CARRY_OWNERS: Vec<String> = list("carry_owners", PublicKeys).live(),
-        "owners for carry and hosting = own; by default those of specs deployed through this node";
+        "owners for own in carry, hosting and outbound; by default those who deployed here";
     HOSTING: HostingScope = plain("hosting", Choice(&HostingScope::NAMES)).or("none").live(),
         "deployed sites and components to store and run: none, own or all";
     HOSTING_BANNED: Vec<OverlayId> =
         custom("hosting_banned", Apps(BANNED_MAX), |it| programs::overlays(it).ok()).live(),
         "applications that never run here, as name.owner; `app ban` adds one";
+    OUTBOUND: HostingScope = plain("outbound", Choice(&HostingScope::NAMES)).or("none").live(),
+        "hosted components that may call the HTTPS servers in their specs: none, own or all";
     LIMITS_MEMORY: u64 = size("limits.memory", MEMORY_MIN)
         .profiles("512 MiB", "2 GiB", "512 MiB").live(),
         "resident memory of the node, or none";

@@ -12,7 +12,7 @@ use super::{
 pub const FILE: &str = "owner.toml";
 
 /// The keys that the file may set.
-pub const KEYS: [Key; 8] = [
+pub const KEYS: [Key; 9] = [
     keys::LIMITS_UP.key,
     keys::LIMITS_DOWN.key,
     keys::LIMITS_MONTH.key,
@@ -21,6 +21,7 @@ pub const KEYS: [Key; 8] = [
     keys::CARRY.key,
     keys::HOSTING.key,
     keys::HOSTING_BANNED.key,
+    keys::OUTBOUND.key,
 ];
 
 /// A key of [`KEYS`] and its new value in normal form. `None` removes the key from the file.

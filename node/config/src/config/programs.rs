@@ -14,11 +14,11 @@ pub(super) const ONLY_MAX: usize = 64;
 /// Maximum entries of `hosting_banned`: as many applications as a node knows by default.
 pub(super) const BANNED_MAX: usize = 1_024;
 
-/// The deployed sites and components that a node stores and runs.
+/// The deployed applications that a node hosts, or lets call HTTPS servers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum HostingScope {
-    /// Hosting is off.
+    /// No application.
     #[default]
     None,
     /// Those of `carry_owners`.

@@ -11,3 +11,6 @@ pub(super) const CORRUPT_DIR: &str = "corrupt";
 
 /// Directory of hosted content, below the data directory.
 pub const CONTENT_DIR: &str = "content";
+
+/// Directory of replicated stores, below the data directory.
+pub const STORES_DIR: &str = "stores";

@@ -93,6 +93,8 @@ struct Account {
     spool_bytes: u64,
     /// Space promised to components, bytes.
     claimed_bytes: u64,
+    /// Space promised to stores, beyond their files, bytes.
+    store_bytes: u64,
     /// Writes in progress, bytes.
     pending_bytes: u64,
     /// File names of the stored programs that are running.
@@ -186,10 +188,18 @@ impl Space {
 
     pub(super) fn room_for_content(&self) -> u64 {
         let limit = self.limit_bytes();
-        let room = limit.saturating_sub(self.account().committed());
+        let room = self.room();
         let free = free_bytes(&self.root).unwrap_or(u64::MAX);
         room.min(free)
             .saturating_sub(CONTENT_MARGIN_BYTES.min(limit / 8))
+    }
+
+    pub(super) fn reserve_for_stores(&self, bytes: u64) {
+        self.account().store_bytes = bytes;
+    }
+
+    pub(super) fn room(&self) -> u64 {
+        self.limit_bytes().saturating_sub(self.account().promised())
     }
 
     pub(super) fn set_spool_bytes(&self, bytes: u64) {
@@ -374,10 +384,16 @@ impl Account {
         node.saturating_add(components)
     }
 
+    /// Includes the room of stores, which keeps content and spools out. It blocks no small write,
+    /// because an owner can raise a quota beyond the limit.
+    fn promised(&self) -> u64 {
+        self.committed().saturating_add(self.store_bytes)
+    }
+
     /// The total that spools may reach. They take half of the free space, because a receiver's own
     /// copy needs as much. So the total does not fall while a spool and its copy grow together.
     fn room_for_spools(&self, limit_bytes: u64, free_bytes: u64) -> u64 {
-        let others = self.committed().saturating_sub(self.spool_bytes);
+        let others = self.promised().saturating_sub(self.spool_bytes);
         let margin = CONTENT_MARGIN_BYTES.min(limit_bytes / 8);
         let within_limit = limit_bytes.saturating_sub(others).saturating_sub(margin);
 

@@ -15,6 +15,7 @@ use crate::{
         frame::Named,
         machines::{FoundNode, MachineList, MachinesQuery, NetworkAmend, NodeFind, RunningApps},
         network::{NetworkUpdate, NetworkView},
+        outbound::{OUTBOUND_FEATURE, TunnelHttps},
         refresh::{AppRefresh, REFRESH_FEATURE, Refreshed},
         relay::RelayStatus,
         survey::{NodePing, OverlayTree, Pinged},
@@ -227,6 +228,24 @@ impl Client {
         self.link().await?.require("tunnel")?;
         self.take_over(AddedMethod::TunnelOpen, Raw::of(params))
             .await
+    }
+
+    /// Connects the hosted component of `app` to an HTTPS server. The node speaks TLS, so the
+    /// tunnel carries plain HTTP/1.1. Fails with `denied` unless the spec and the node allow it.
+    pub async fn tunnel_https(
+        &self,
+        app: &str,
+        host: &str,
+        port: Option<u16>,
+    ) -> Result<Tunnel, CallError> {
+        self.link().await?.require(OUTBOUND_FEATURE)?;
+        let params = TunnelHttps {
+            app: app.to_owned(),
+            https: Some(host.to_owned()),
+            port,
+        };
+        let opened = self.take_over(AddedMethod::TunnelOpen, Raw::of(&params));
+        Ok(opened.await?.1)
     }
 
     /// Lets the node store `permit`, for this user's tunnels to `app` and for its gateways.

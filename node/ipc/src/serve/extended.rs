@@ -15,6 +15,7 @@ use crate::{
         crowd::{BeginFile, CrowdView},
         machines::{FoundNode, MachineList, MachinesQuery, NetworkAmend, NodeFind, RunningApps},
         network::{NetworkUpdate, NetworkView},
+        outbound::TunnelHttps,
         refresh::{AppRefresh, Refreshed},
         relay::RelayStatus,
         state::{
@@ -48,6 +49,8 @@ macro_rules! extended {
             RouteWatch(ResolveParams, Sink<Resolved>),
             /// `tunnel.open` with a permit
             TunnelOpenWith(TunnelOpen, Vec<u8>, TunnelReply),
+            /// `tunnel.open` with the host of an HTTPS server
+            TunnelOpenHttps(TunnelOpen, String, TunnelReply),
             $(#[doc = concat!("`", $name, "`")] $method($params, $reply),)*
         }
 
@@ -61,7 +64,9 @@ macro_rules! extended {
                     Self::AppReport(..) => Method::AppReport.name(),
                     Self::RouteResolve(..) => Method::RouteResolve.name(),
                     Self::RouteWatch(..) => Method::RouteWatch.name(),
-                    Self::TunnelOpenWith(..) => AddedMethod::TunnelOpen.name(),
+                    Self::TunnelOpenWith(..) | Self::TunnelOpenHttps(..) => {
+                        AddedMethod::TunnelOpen.name()
+                    }
                     $(Self::$method(..) => $name,)*
                 }
             }
@@ -75,7 +80,9 @@ macro_rules! extended {
                     Self::AppReport(_, reply) => reply.err(fault),
                     Self::RouteResolve(_, reply) => reply.err(fault),
                     Self::RouteWatch(_, sink) => sink.err(fault),
-                    Self::TunnelOpenWith(.., reply) => reply.err(fault),
+                    Self::TunnelOpenWith(.., reply) | Self::TunnelOpenHttps(.., reply) => {
+                        reply.err(fault);
+                    }
                     $(Self::$method(_, reply) => reply.err(fault),)*
                 }
             }
@@ -86,6 +93,12 @@ macro_rules! extended {
                 params: &Bytes,
                 ticket: impl FnOnce() -> Ticket,
             ) -> Result<Self, Malformed> {
+                if method == AddedMethod::TunnelOpen
+                    && let Some(host) = TunnelHttps::read(params)?.https
+                {
+                    let open = Body::read(params)?;
+                    return Ok(Self::TunnelOpenHttps(open, host, TunnelReply::new(ticket())));
+                }
                 if method == AddedMethod::TunnelOpen
                     && let Some(permit) = TunnelPermit::read(params)?.permit
                 {
@@ -118,7 +131,9 @@ impl Extended {
             Self::NameSet(params, _) => Some(&params.app),
             Self::TunnelForward(params, _) => Some(&params.app),
             Self::TunnelPermit(params, _) => Some(&params.app),
-            Self::TunnelOpen(params, _) | Self::TunnelOpenWith(params, ..) => Some(&params.app),
+            Self::TunnelOpen(params, _)
+            | Self::TunnelOpenWith(params, ..)
+            | Self::TunnelOpenHttps(params, ..) => Some(&params.app),
             Self::RouteResolve(params, _) | Self::RouteWatch(params, _) => Some(&params.app),
             Self::RouteList(params, _) => Some(&params.app),
             Self::ContentPut(params, _) => Some(&params.app),

@@ -37,6 +37,7 @@ use super::{
 
 mod commands;
 mod machine_events;
+mod own_ips;
 mod queries;
 mod swarm_events;
 

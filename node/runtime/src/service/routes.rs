@@ -15,7 +15,7 @@ pub(super) use self::{
     forward::forward,
     list::list,
     replica::{report_with, serve},
-    tunnel::{open_tunnel, permit},
+    tunnel::{not_hosted, open_tunnel, permit},
 };
 use super::{
     ctx::ServiceCtx,
@@ -23,6 +23,7 @@ use super::{
 };
 use crate::runtime::{ChosenReplica, ClientPlace, Subscription};
 
+mod components;
 mod forward;
 mod list;
 mod replica;

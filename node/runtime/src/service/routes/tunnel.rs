@@ -13,7 +13,7 @@ use opus_ipc::{
 use opus_places::{Claimant, Door};
 use tokio::time::timeout;
 
-use super::{FIRST_WAIT, ensure_known, subscribe};
+use super::{FIRST_WAIT, components, ensure_known, subscribe};
 use crate::{
     permits::PermitScope,
     runtime::{Core, Subscription},
@@ -42,7 +42,9 @@ pub(in crate::service) async fn open_tunnel(
     permit: Option<Vec<u8>>,
     reply: TunnelReply,
 ) {
-    if let Some(scope) = conn.peer.scope.as_ref().filter(|it| **it != params.app) {
+    if let Some(scope) = &conn.peer.scope
+        && !components::have_one_owner(scope, &params.app)
+    {
         let msg = format!("this component belongs to {scope} only");
         return reply.err(Fault::new(Code::Denied, msg));
     }
@@ -95,6 +97,12 @@ pub(super) async fn connect(
     })
 }
 
+/// The fault for a `tunnel.open` with `https`, which only the socket of a hosted process serves.
+pub(in crate::service) fn not_hosted() -> Fault {
+    let msg = "the node connects only hosted components to HTTPS servers";
+    Fault::new(Code::Unsupported, msg).help("omit `https`, or connect to the server yourself")
+}
+
 /// Handles `tunnel.permit`.
 pub(in crate::service) async fn permit(
     ctx: &ServiceCtx,
@@ -122,20 +130,33 @@ pub(super) async fn service_of(
     }
     let given = given.as_deref().map(Permit::input_bytes);
     let store = &ctx.process.permits;
+    let caller = conn.peer.scope.as_deref().unwrap_or_default();
+    let may_use_permits = || components::may_use_permits(ctx, caller, app);
     let stored = match conn.peer.role {
         Role::Admin => store.of_service(service.overlay, PermitScope::All),
         Role::App => store.of_service(service.overlay, PermitScope::User(conn.peer.uid)),
         // Components run as the node's user, but act for an application's owner.
-        Role::Component => Vec::new(),
+        Role::Component => {
+            let mut stored = store.of_service(service.overlay, PermitScope::All);
+            if !stored.is_empty() && !may_use_permits().await? {
+                stored.clear();
+            }
+            stored
+        }
     };
     let new = given
         .as_ref()
         .filter(|it| conn.peer.role != Role::Component && !stored.contains(it));
     let permits = given.iter().cloned().chain(stored).collect();
-    ctx.tunnels
-        .authorize(&service, permits)
-        .await
-        .map_err(refused)?;
+    let verdict = ctx.tunnels.authorize(&service, permits).await;
+    match verdict.map_err(refused) {
+        // Only a hosted process can name another application than its own.
+        Err(fault) if fault.code == Code::Denied && !["", app].contains(&caller) => {
+            let may_use_permits = may_use_permits().await?;
+            return Err(components::explain(fault, &service.app, may_use_permits));
+        }
+        verdict => verdict?,
+    }
     if let Some(Ok(permit)) = new.map(|it| Permit::decode(it)) {
         let app = service.app.clone();
         let valid = move |core: &mut Core| core.is_valid_permit(&app, &permit).then_some(permit);
