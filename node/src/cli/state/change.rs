@@ -204,7 +204,9 @@ impl<'a> StoreChange<'a> {
                      by themselves",
                     app.app
                 );
-                let help = "start the missing hosts, and repeat this command to complete it";
+                // Repeating a restore would lose the writes since this one.
+                let name = &app.spec.name;
+                let help = format!("start the missing hosts, then: opus-node state create {name}");
                 return Err(Failure::new(Exit::TimedOut, message).help(help));
             }
             if shown.elapsed() > PROGRESS_INTERVAL {
