@@ -22,6 +22,7 @@ mod runtime;
 pub mod service;
 pub mod specs;
 mod spool;
+mod stores;
 mod survey;
 mod sys;
 pub mod tunnel;

@@ -36,6 +36,7 @@ use crate::{
     direct::Direct,
     page::{metrics::Series, overview::Overview},
     runtime::Handle,
+    stores::NodeStores,
     survey::Surveys,
     tunnel::Tunnels,
 };
@@ -78,6 +79,7 @@ pub(crate) mod routes;
 mod running;
 mod shares;
 mod slow_clients;
+mod state;
 mod status;
 mod trees;
 mod usage;
@@ -118,6 +120,10 @@ impl NodeService {
                 tunnels: Tunnels::new(handle.clone(), process.permits.clone()),
                 direct: Arc::new(Direct::start(handle.clone())),
                 surveys: Surveys::start(handle.clone()),
+                stores: process.state.clone().map(|state| {
+                    let (network, specs) = (process.network.clone(), process.specs.clone());
+                    NodeStores::start(&handle, state, network, specs)
+                }),
                 pings: Semaphore::new(ping::PINGS_MAX),
                 flow_ends: process
                     .state
@@ -241,6 +247,7 @@ impl Service for NodeService {
                     RELAY_FEATURE,
                     REFRESH_FEATURE,
                     CROWD_FEATURE,
+                    opus_ipc::message::state::STATE_FEATURE,
                     opus_ipc::message::machines::MACHINES_FEATURE,
                 ],
             ]
@@ -364,6 +371,7 @@ async fn dispatch_extended(state: &ServiceState, conn: &Arc<Conn>, request: Exte
         Extended::TunnelOpenWith(params, permit, reply) => {
             routes::open_tunnel(ctx, conn, params, Some(permit), reply).await;
         }
+        Extended::TunnelOpenHttps(.., reply) => reply.err(routes::not_hosted()),
         Extended::TunnelPermit(params, reply) => reply.end(routes::permit(ctx, conn, params).await),
         Extended::TunnelForward(params, reply) => routes::forward(ctx, conn, params, reply).await,
         Extended::RouteResolve(params, reply) => reply.end(routes::resolve(ctx, params).await),
@@ -393,7 +401,7 @@ async fn dispatch_extended(state: &ServiceState, conn: &Arc<Conn>, request: Exte
         Extended::CrowdShow(params, reply) => reply.end(crowd::show(ctx, &params.app).await),
         Extended::NodeRelay(_, reply) => reply.end(status::relay(ctx).await),
         Extended::NodePing(params, reply) => reply.end(ping::ping(ctx, role, params).await),
-        request => request.refuse(out_of_order()),
+        request => Box::pin(state::dispatch(ctx, conn, request)).await,
     }
 }
 

@@ -119,6 +119,11 @@ impl Specs {
         });
     }
 
+    /// Whether `owner` has deployed through this node's socket.
+    pub(crate) fn is_local_owner(&self, owner: &[u8; 32]) -> bool {
+        lock(&self.0.local_owners).contains(owner)
+    }
+
     /// Records a deployment through this node's socket, and waits until it is on disk.
     pub async fn deployed_here(&self, owner: [u8; 32], handle: &Handle) {
         lock(&self.0.local_owners).insert(owner);

@@ -41,6 +41,17 @@ pub(crate) fn missing_features() -> Option<(String, String)> {
     (!effects.is_empty()).then(|| (cause, fix.to_owned()))
 }
 
+/// Time on a clock that never jumps back, and that also runs while the machine sleeps.
+pub(crate) fn time_with_sleep() -> std::time::Duration {
+    #[cfg(target_os = "linux")]
+    const CLOCK: rustix::time::ClockId = rustix::time::ClockId::Boottime;
+    #[cfg(not(target_os = "linux"))]
+    const CLOCK: rustix::time::ClockId = rustix::time::ClockId::Monotonic;
+
+    let time = rustix::time::clock_gettime(CLOCK);
+    time.try_into().expect("the clock is not negative")
+}
+
 /// Resident memory of this process; `None` on a system without `/proc`.
 pub(crate) fn resident_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;

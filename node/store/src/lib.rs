@@ -1,1 +1,41 @@
-//! A replicated store.
+//! A replicated key-value store for each application: one Raft group, at hosts that its owner names.
+//!
+//! [`Stores`] is all that a node runs. It keeps a *copy* for each spec that lists the node, serves
+//! other nodes' messages, and sends the calls of local programs to a host. openraft orders the
+//! writes, and redb keeps each copy in one file. Sockets, files and clocks come from an
+//! [`Environment`], so the tests run this code on a paused clock, with disks that lose power.
+//!
+//! Our own decisions are pure functions: `command` applies a write, `members` chooses the next
+//! change of a group, `freshness` tells whether a read may be local, and `compaction` which part of
+//! the log may go.
+//!
+//! Limitations: Raft survives crashes, but no host that lies. A minority accepts no writes, and no
+//! host is replaced without the owner.
+//!
+//! Source: Opus 2.1 (replicated services); staleness as in TACT; `docs/internals/state.md`.
+
+mod app;
+mod caller;
+mod command;
+mod compaction;
+mod environment;
+mod exports;
+mod freshness;
+mod host;
+mod keeper;
+mod key;
+mod members;
+mod peers;
+mod raft;
+mod storage;
+mod stores;
+mod transport;
+mod wire;
+
+pub use self::{
+    app::{StoreApp, StoreId},
+    caller::Caller,
+    environment::{Environment, Lane, LinkError, StoreFile},
+    stores::Stores,
+    wire::MESSAGE_BYTES_MAX,
+};

@@ -215,6 +215,26 @@ impl PathControl<'_> {
         Some((SurveyPath { carrier, relay }, opening))
     }
 
+    /// Takes the receiver of other nodes' links to the stores; `None` after the first call.
+    pub(crate) fn take_store_links(&mut self) -> Option<Inbound> {
+        self.ctx.behaviour().opus.state.inbound()
+    }
+
+    /// Opens a link to the stores of `peer` on the best connection.
+    pub(crate) fn open_store_link(&mut self, peer: NodeId) -> Option<(Carrier, Requested)> {
+        let (best, end) = self.streams().connections(peer).next()?;
+        let carrier = self.carrier_of(peer, end);
+        Some((carrier, self.ctx.behaviour().opus.state.open_on(peer, best)))
+    }
+
+    /// Closes the dead connections to `peer`, and to the relays that lead to it.
+    pub(crate) fn check(&mut self, peer: NodeId) {
+        let relays = self.relays_of(peer).into_iter().map(|(relay, _)| relay);
+        for other in relays.chain([peer_id(&peer)]) {
+            self.ctx.behaviour().links.peers.check(other);
+        }
+    }
+
     /// Carries out `actions`, and returns the substreams that are opening.
     pub(crate) fn apply(
         &mut self,
@@ -234,12 +254,7 @@ impl PathControl<'_> {
                 PathAction::Detour => self.add_circuit(peer),
                 PathAction::CloseLossy => self.close_lossy_circuits(peer),
                 PathAction::Add(carrier) => self.add(peer, carrier),
-                PathAction::Check => {
-                    let relays = self.relays_of(peer).into_iter().map(|(relay, _)| relay);
-                    for other in relays.chain([peer_id(&peer)]) {
-                        self.ctx.behaviour().links.peers.check(other);
-                    }
-                }
+                PathAction::Check => self.check(peer),
             }
         }
         opening
@@ -290,7 +305,8 @@ impl PathControl<'_> {
         self.streams().reaches(peer)
     }
 
-    fn search(&mut self, peer: NodeId) {
+    /// Dials `peer` in all ways that are due, and looks it up.
+    pub(crate) fn search(&mut self, peer: NodeId) {
         self.dial_peer(peer);
         for (relay, circuit) in self.relays_of(peer) {
             if !self.ctx.peers.has(&relay) {

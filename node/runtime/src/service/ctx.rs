@@ -13,6 +13,7 @@ use crate::{
     limits::Limiter,
     permits::PermitStore,
     runtime::{Handle, Level},
+    stores::NodeStores,
     survey::Surveys,
     tunnel::Tunnels,
 };
@@ -25,6 +26,8 @@ pub(super) struct ServiceCtx {
     pub(super) direct: Arc<Direct>,
     pub(super) flow_ends: FlowEnds,
     pub(super) surveys: Arc<Surveys>,
+    /// `None` without a data directory.
+    pub(super) stores: Option<Arc<NodeStores>>,
     pub(super) pings: tokio::sync::Semaphore,
     pub(super) tunnels: Tunnels,
     pub(super) slow_clients: SlowClients,

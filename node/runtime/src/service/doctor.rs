@@ -27,6 +27,7 @@ mod overlays;
 mod paths;
 mod permits;
 mod replicas;
+mod stores;
 mod tunnels;
 
 /// How long `doctor` reports a connection limit after it was reached.
@@ -43,6 +44,13 @@ pub(super) async fn run(ctx: &ServiceCtx, disk: &DiskProbe) -> Result<Vec<Check>
             .await?,
     );
     explain_joining(ctx, &mut checks);
+    if let Some(node) = &ctx.stores
+        && let Some(check) = Box::pin(stores::check(node)).await
+    {
+        // A lost host also shows as a gap in the tree, which says less.
+        let before = checks.iter().position(|check| check.name == "tree");
+        checks.insert(before.unwrap_or(checks.len()), check);
+    }
     checks.extend(ctx.process.shares.as_ref().and_then(|it| it.check()));
     checks.extend(permits::check(ctx).await?);
     let gateways = ctx.tunnels.gateways();

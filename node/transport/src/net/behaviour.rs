@@ -28,8 +28,8 @@ use super::{
     limits,
     peers::{self, MeshConfig},
     protocols::{
-        DIRECT_PROTOCOL, GATEWAY_PROTOCOL, SURVEY_PROTOCOL, TUNNEL_PROTOCOL, TUNNEL_PROTOCOL_2,
-        TUNNEL_PROTOCOL_3,
+        DIRECT_PROTOCOL, GATEWAY_PROTOCOL, STATE_PROTOCOL, SURVEY_PROTOCOL, TUNNEL_PROTOCOL,
+        TUNNEL_PROTOCOL_2, TUNNEL_PROTOCOL_3,
     },
     transport::Guard,
     twins,
@@ -142,6 +142,8 @@ pub struct Opus {
     pub survey: streams::Behaviour,
     /// The states of gateways that serve the same names.
     pub gateways: streams::Behaviour,
+    /// Replicated stores.
+    pub state: streams::Behaviour,
 }
 
 /// Reachability tests for other nodes. A failing one takes a pending dial for ten seconds.
@@ -157,6 +159,8 @@ const SESSION_SUBSTREAMS: u32 = 50;
 const SURVEY_SUBSTREAMS: u32 = 64;
 /// Substreams of gateways: one for each report, with room for those that a pause has delayed.
 const GATEWAY_SUBSTREAMS: u32 = 64;
+/// Substreams of stores: three lanes, each of which may be reopened twice as often as usual.
+const STATE_SUBSTREAMS: u32 = 6;
 
 /// Which of libp2p's protocols run, and the limits.
 #[derive(Clone, Debug)]
@@ -355,6 +359,9 @@ impl Behaviour {
                 .with_substreams(GATEWAY_SUBSTREAMS),
             survey: streams::Behaviour::new(SURVEY_PROTOCOL, local)
                 .with_substreams(SURVEY_SUBSTREAMS)
+                .passive(),
+            state: streams::Behaviour::new(STATE_PROTOCOL, local)
+                .with_substreams(STATE_SUBSTREAMS)
                 .passive(),
         };
         let control = Control { links, opus, reach };

@@ -17,3 +17,6 @@ pub const SURVEY_PROTOCOL: &str = "/opus/survey/1";
 
 /// The states of gateways that serve the same names.
 pub const GATEWAY_PROTOCOL: &str = "/opus/gateway/1";
+
+/// The messages of replicated stores.
+pub const STATE_PROTOCOL: &str = "/opus/state/1";

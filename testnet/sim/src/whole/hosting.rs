@@ -156,6 +156,7 @@ impl HostedSite {
             previous: None,
             interim: Vec::new(),
             options: Vec::new(),
+            allow: Vec::new(),
             copies: self.plan.copies,
             node: PeerName(id_of(self.plan.origin)),
             hosts: Vec::new(),

@@ -165,6 +165,14 @@ impl Core {
             .is_some_and(|programs| programs.banned.contains(&app))
     }
 
+    /// Whether the operator lets this node host the store of an application.
+    pub(crate) fn will_host_store(&self, app: OverlayId, owner: &[u8; 32]) -> bool {
+        // Like a site, a store needs no further program.
+        let (kind, is_own) = (opus_apps::ContentKind::Site, self.site().is_own(owner));
+        let programs = self.ctx.programs.as_ref();
+        programs.is_some_and(|programs| programs.hosts(app, kind, is_own))
+    }
+
     /// The IP addresses of this node.
     pub fn ips(&self) -> opus_site::routes::NodeAddresses {
         WiredNode::addresses(&self.ctx)

@@ -1,0 +1,331 @@
+//! The directory of stores: its files, their expiry, and their part of `limits.disk`.
+//!
+//! | name | content |
+//! |---|---|
+//! | `OVERLAY-GROUP.redb` | a copy |
+//! | `OVERLAY-GROUP.old` | a damaged or outdated one |
+//! | `OVERLAY.spec` | the last spec with its table, which a released tool may since have dropped |
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+    time::{Duration, SystemTime},
+};
+
+use opus_config::{
+    state::{self, STORES_DIR, StateDir},
+    wall_clock,
+};
+use opus_core::OverlayId;
+use opus_store::{StoreApp, StoreFile, StoreId};
+use opus_transport::task::lock;
+
+/// Time for which the file of a retired, replaced or moved store stays.
+const KEEP_TIME: Duration = Duration::from_secs(7 * 86_400);
+/// A file takes about twice its data, and the log up to half of the quota.
+const RESERVE_FACTOR: u64 = 3;
+const RECORD_BYTES_MAX: usize = 64 << 10;
+
+const COPY_EXTENSION: &str = "redb";
+const SPARE_EXTENSION: &str = "old";
+const RECORD_EXTENSION: &str = "spec";
+
+#[derive(Debug)]
+pub(super) struct StoreFiles {
+    state: StateDir,
+    dir: PathBuf,
+    /// For each application with a file: the bytes that its current copy has or reserves.
+    reserved: Mutex<BTreeMap<OverlayId, u64>>,
+    /// The records that are on disk.
+    saved: Mutex<BTreeMap<OverlayId, Arc<StoreApp>>>,
+}
+
+/// A copy or a spare.
+struct ListedFile {
+    path: PathBuf,
+    store: StoreId,
+    is_spare: bool,
+    bytes: u64,
+    /// Since 1970. Closing a file changes it.
+    modified: Duration,
+}
+
+impl StoreFiles {
+    pub(super) fn new(state: StateDir) -> Self {
+        Self {
+            dir: state.path().join(STORES_DIR),
+            state,
+            reserved: Mutex::default(),
+            saved: Mutex::default(),
+        }
+    }
+
+    /// Returns the recorded applications. Blocks, as do all methods that touch a file.
+    pub(super) fn load(&self) -> BTreeMap<OverlayId, Arc<StoreApp>> {
+        lock(&self.reserved).extend(self.list().iter().map(|file| (file.store.overlay, 0)));
+
+        // The directory of specs replaces a record that cannot be read.
+        let records = self
+            .paths()
+            .filter(|path| has_extension(path, RECORD_EXTENSION));
+        let apps = records.filter_map(|path| {
+            let app = StoreApp::decode(&opus_text::file::read(&path, RECORD_BYTES_MAX).ok()?)?;
+            Some((app.id().overlay, Arc::new(app)))
+        });
+
+        let apps: BTreeMap<_, _> = apps.collect();
+        lock(&self.saved).clone_from(&apps);
+        apps
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        lock(&self.reserved).is_empty() && lock(&self.saved).is_empty()
+    }
+
+    pub(super) fn has_any(&self, overlay: OverlayId) -> bool {
+        lock(&self.reserved).contains_key(&overlay)
+    }
+
+    pub(super) fn exists(&self, store: StoreId) -> bool {
+        self.path(store, COPY_EXTENSION).exists()
+    }
+
+    /// Errors: the bytes that `limits.disk` lacks for a store with this quota.
+    pub(super) fn check_room(&self, overlay: OverlayId, bytes_max: u64) -> Result<(), u64> {
+        let reserved = lock(&self.reserved).get(&overlay).copied().unwrap_or(0);
+        let needed = bytes_max
+            .saturating_mul(RESERVE_FACTOR)
+            .saturating_sub(reserved);
+
+        match needed.saturating_sub(self.state.room_for_stores()) {
+            0 => Ok(()),
+            missing => Err(missing),
+        }
+    }
+
+    pub(super) fn open(&self, store: StoreId) -> io::Result<StoreFile> {
+        state::create_dir(&self.dir)?;
+        let mut options = opus_keys::sys::private_file();
+        let file = options
+            .read(true)
+            .truncate(false)
+            .open(self.path(store, COPY_EXTENSION))?;
+
+        // A vote is only as durable as the name of its file.
+        state::sync_dir(&self.dir)?;
+        state::sync_dir(self.state.path())?;
+        lock(&self.reserved).entry(store.overlay).or_default();
+        StoreFile::of(file)
+    }
+
+    pub(super) fn set_aside(&self, store: StoreId) -> io::Result<()> {
+        let spare = self.path(store, SPARE_EXTENSION);
+        fs::rename(self.path(store, COPY_EXTENSION), &spare)?;
+
+        let now = SystemTime::UNIX_EPOCH + wall_clock::since_1970();
+        File::options().write(true).open(spare)?.set_modified(now)
+    }
+
+    /// All files of an application, the last used first.
+    pub(super) fn open_all(&self, overlay: OverlayId) -> Vec<StoreFile> {
+        let mut files = self.list();
+        files.retain(|file| file.store.overlay == overlay);
+        files.sort_by_key(|file| std::cmp::Reverse(file.modified));
+
+        let open = |file: &ListedFile| {
+            StoreFile::of(File::options().read(true).write(true).open(&file.path)?)
+        };
+        files.iter().filter_map(|file| open(file).ok()).collect()
+    }
+
+    /// Deletes banned and expired files, reserves space, and records `apps`. Returns the warnings.
+    pub(super) fn sweep(
+        &self,
+        apps: &BTreeMap<OverlayId, Arc<StoreApp>>,
+        running: &BTreeSet<StoreId>,
+        banned: &BTreeSet<OverlayId>,
+        uptime: Duration,
+    ) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let mut reserved = BTreeMap::new();
+        let mut unwritten_bytes = 0;
+
+        for file in self.list() {
+            let overlay = file.store.overlay;
+            let app = apps.get(&overlay);
+            let is_in_use = !file.is_spare && running.contains(&file.store);
+            // Without its spec, a file may belong to a store that this node has yet to hear of.
+            let unused = wall_clock::since_1970().saturating_sub(file.modified);
+            let is_expired = unused > KEEP_TIME && (app.is_some() || uptime > KEEP_TIME);
+
+            if !is_in_use && (is_expired || banned.contains(&overlay)) {
+                let cause = if is_expired {
+                    "unused for 7 days"
+                } else {
+                    "banned"
+                };
+                if fs::remove_file(&file.path).is_ok() {
+                    let name = app.map_or_else(|| format!("{overlay:?}"), |app| app.name());
+                    warnings.push(format!("deleted a copy of the store of {name}: {cause}"));
+                    continue;
+                }
+            }
+
+            let bytes: &mut u64 = reserved.entry(overlay).or_default();
+            if let Some(app) = app.filter(|app| is_in_use && app.id() == file.store) {
+                *bytes = file.bytes.max(RESERVE_FACTOR * app.table.bytes_max);
+                unwritten_bytes += *bytes - file.bytes;
+            }
+        }
+
+        // A copy that is starting may have created its file since.
+        for store in running.iter().filter(|store| self.exists(**store)) {
+            reserved.entry(store.overlay).or_default();
+        }
+        *lock(&self.reserved) = reserved;
+        self.state.reserve_for_stores(unwritten_bytes);
+
+        if let Err(error) = self.record(apps) {
+            tracing::debug!(%error, "failed to record the spec of a store; the next sweep retries");
+        }
+        warnings
+    }
+
+    fn record(&self, apps: &BTreeMap<OverlayId, Arc<StoreApp>>) -> io::Result<()> {
+        let saved = lock(&self.saved).clone();
+        let path = |overlay: &OverlayId| {
+            self.dir
+                .join(format!("{:016x}.{RECORD_EXTENSION}", overlay.0))
+        };
+
+        for overlay in saved.keys().filter(|overlay| !apps.contains_key(overlay)) {
+            lock(&self.saved).remove(overlay);
+            fs::remove_file(path(overlay))?;
+        }
+        for (overlay, app) in apps
+            .iter()
+            .filter(|(overlay, app)| saved.get(overlay) != Some(app))
+        {
+            state::create_dir(&self.dir)?;
+            let fresh = path(overlay).with_extension("new");
+            state::write(&fresh, &app.encode())?;
+            fs::rename(fresh, path(overlay))?;
+            lock(&self.saved).insert(*overlay, Arc::clone(app));
+        }
+        Ok(())
+    }
+
+    fn list(&self) -> Vec<ListedFile> {
+        let describe = |path: PathBuf| {
+            let is_spare = has_extension(&path, SPARE_EXTENSION);
+            let (overlay, group) = path.file_stem()?.to_str()?.split_once('-')?;
+            let number = |text| u64::from_str_radix(text, 16).ok();
+            let metadata = path.metadata().ok()?;
+
+            let file = ListedFile {
+                store: StoreId::from((number(overlay)?, number(group)?)),
+                is_spare,
+                bytes: metadata.len(),
+                modified: metadata
+                    .modified()
+                    .ok()?
+                    .duration_since(SystemTime::UNIX_EPOCH)
+                    .ok()?,
+                path,
+            };
+            (is_spare || has_extension(&file.path, COPY_EXTENSION)).then_some(file)
+        };
+        self.paths().filter_map(describe).collect()
+    }
+
+    fn paths(&self) -> impl Iterator<Item = PathBuf> {
+        let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
+        entries.map(|entry| entry.path())
+    }
+
+    fn path(&self, store: StoreId, extension: &str) -> PathBuf {
+        self.dir.join(format!(
+            "{:016x}-{:016x}.{extension}",
+            store.overlay.0, store.group
+        ))
+    }
+}
+
+fn has_extension(path: &Path, extension: &str) -> bool {
+    path.extension().is_some_and(|own| own == extension)
+}
+
+#[cfg(test)]
+mod tests {
+    use opus_apps::{AppKind, PeerName, Spec, State};
+    use opus_core::NodeId;
+
+    use super::*;
+
+    fn app() -> Arc<StoreApp> {
+        let node = PeerName(NodeId::from_index(1));
+        let mut spec = Spec::new("api", AppKind::Service, 1).unwrap();
+        spec.state = Some(Box::new(State {
+            generation: 1,
+            group: 5,
+            hosts: vec![node],
+            former: Vec::new(),
+            node,
+            staleness_ms: Some(0),
+            bytes_max: 10 << 20,
+        }));
+        Arc::new(StoreApp::after(None, [1; 32], spec).unwrap())
+    }
+
+    #[test]
+    fn running_copy_reserves_space_and_its_spec_survives_a_restart() {
+        let temp = tempfile::tempdir().unwrap();
+        let state = StateDir::open(temp.path()).unwrap();
+        state.enforce(50 << 20);
+        let (files, app) = (StoreFiles::new(state.clone()), app());
+        let (store, other) = (app.id(), OverlayId(1));
+        assert_eq!(files.check_room(other, 10 << 20), Ok(()));
+
+        files.open(store).unwrap();
+        let apps = BTreeMap::from([(store.overlay, app)]);
+        files.sweep(&apps, &[store].into(), &BTreeSet::new(), Duration::ZERO);
+        assert!(files.check_room(other, 10 << 20).is_err());
+        assert_eq!(files.check_room(store.overlay, 12 << 20), Ok(()));
+
+        assert_eq!(StoreFiles::new(state).load(), apps);
+    }
+
+    #[test]
+    fn only_a_known_unused_copy_expires_and_a_banned_one_goes_at_once() {
+        let temp = tempfile::tempdir().unwrap();
+        let (files, app) = (StoreFiles::new(StateDir::open(temp.path()).unwrap()), app());
+        let store = app.id();
+        let known = BTreeMap::from([(store.overlay, app)]);
+
+        let stays =
+            |days: u64, apps: &BTreeMap<_, _>, running: &[StoreId], banned: &[OverlayId]| {
+                files.open(store).unwrap();
+                let used_at = wall_clock::since_1970() - Duration::from_secs(days * 86_400);
+                let file = File::open(files.path(store, COPY_EXTENSION)).unwrap();
+                file.set_modified(SystemTime::UNIX_EPOCH + used_at).unwrap();
+
+                let running = running.iter().copied().collect();
+                files.sweep(
+                    apps,
+                    &running,
+                    &banned.iter().copied().collect(),
+                    Duration::ZERO,
+                );
+                files.exists(store)
+            };
+
+        assert!(stays(8, &known, &[store], &[]));
+        assert!(stays(8, &BTreeMap::new(), &[], &[]));
+        assert!(stays(6, &known, &[], &[]));
+        assert!(!stays(8, &known, &[], &[]));
+        assert!(!stays(0, &known, &[], &[store.overlay]));
+    }
+}

@@ -1,0 +1,247 @@
+//! This node's requests to the stores of others: one substream for each peer and lane.
+//!
+//! A link uses the best connection, and searches for one as a tunnel does. It leaves a circuit for
+//! a direct connection, and ends when it is unused.
+
+use std::{collections::BTreeMap, io, pin::pin, sync::Mutex, time::Duration};
+
+use bytes::Bytes;
+use futures::{AsyncReadExt, FutureExt, StreamExt, future::BoxFuture, io::BufReader, stream};
+use libp2p::Stream;
+use opus_core::NodeId;
+use opus_store::{Lane, LinkError};
+use opus_transport::task::{lock, spawn};
+use opus_tunnel::Carrier;
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout},
+};
+
+use super::frames::{self, Frame, Header};
+use crate::runtime::Handle;
+
+/// Requests that wait for a link, and those without a reply. Overflow: a new one is not sent.
+const REQUESTS_MAX: usize = 1_024;
+/// Frames that wait for the substream.
+const FRAMES_MAX: usize = 16;
+/// Requests wait this long for a new link. Later ones fail at once, and so certainly have no effect.
+const OPEN_PATIENCE: Duration = Duration::from_millis(1_500);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+/// Interval between two looks for a connection.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// After this time without a connection, only every fiftieth look dials. A host that returns dials too.
+const EAGER_TIME: Duration = Duration::from_secs(60);
+const LAZY_LOOKS: u32 = 50;
+/// Time after which a peer without the protocol is asked again.
+const UNSUPPORTED_TIME: Duration = Duration::from_secs(5);
+/// A link ends after this time without a request.
+const IDLE_TIME: Duration = Duration::from_secs(45);
+const TICK: Duration = Duration::from_millis(500);
+
+type ReplySender = oneshot::Sender<Result<Bytes, LinkError>>;
+
+#[derive(Debug)]
+pub(super) struct Links {
+    handle: Handle,
+    /// Bounded by the hosts of the stores in use.
+    open: Mutex<BTreeMap<(NodeId, Lane), mpsc::Sender<Request>>>,
+}
+
+#[derive(Debug)]
+struct Request {
+    message: Bytes,
+    reply: ReplySender,
+}
+
+struct Link {
+    handle: Handle,
+    peer: NodeId,
+    lane: Lane,
+    requests: mpsc::Receiver<Request>,
+    used_at: Instant,
+}
+
+struct OpenSubstream {
+    socket: Stream,
+    is_relayed: bool,
+}
+
+impl Links {
+    pub(super) fn new(handle: Handle) -> Self {
+        let open = Mutex::default();
+        Self { handle, open }
+    }
+
+    pub(super) fn send(
+        &self,
+        peer: NodeId,
+        lane: Lane,
+        message: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
+        let mut open = lock(&self.open);
+        if open.get(&(peer, lane)).is_none_or(mpsc::Sender::is_closed) {
+            open.retain(|_, link| !link.is_closed());
+        }
+        let link = open
+            .entry((peer, lane))
+            .or_insert_with(|| self.start(peer, lane));
+
+        let (reply, result) = oneshot::channel();
+        if link.try_send(Request { message, reply }).is_err() {
+            return futures::future::err(LinkError::NotSent).boxed();
+        }
+        result
+            .map(|result| result.unwrap_or(Err(LinkError::Lost)))
+            .boxed()
+    }
+
+    fn start(&self, peer: NodeId, lane: Lane) -> mpsc::Sender<Request> {
+        let (sender, requests) = mpsc::channel(REQUESTS_MAX);
+        let link = Link {
+            handle: self.handle.clone(),
+            peer,
+            lane,
+            requests,
+            used_at: Instant::now(),
+        };
+
+        spawn(link.run());
+        sender
+    }
+}
+
+impl Link {
+    async fn run(mut self) {
+        while self.used_at.elapsed() < IDLE_TIME {
+            let opened = tokio::select! {
+                opened = open(self.handle.clone(), self.peer) => opened,
+                () = self.refuse(OPEN_PATIENCE, LinkError::NotSent) => break,
+            };
+            let Some(substream) = opened else {
+                let refusing = self.refuse(Duration::ZERO, LinkError::Unsupported);
+                timeout(UNSUPPORTED_TIME, refusing).await.ok();
+                continue;
+            };
+
+            let opened_at = Instant::now();
+            if let Err(error) = self.exchange(substream).boxed().await {
+                tracing::debug!(peer = ?self.peer, %error, "a link to a store has failed");
+                let peer = self.peer;
+                self.handle.order(move |core| core.paths().check(peer));
+                // The peer limits the rate of new substreams.
+                sleep_until(opened_at + OPEN_PATIENCE).await;
+            }
+        }
+
+        self.requests.close();
+        self.refuse(Duration::ZERO, LinkError::NotSent).await;
+    }
+
+    /// After `patience`, fails all requests. Returns when the link is unused.
+    async fn refuse(&mut self, patience: Duration, error: LinkError) {
+        sleep(patience).await;
+        while let Ok(Some(request)) = timeout(IDLE_TIME, self.requests.recv()).await {
+            self.used_at = Instant::now();
+            drop(request.reply.send(Err(error)));
+        }
+    }
+
+    /// Returns when the link is unused, or has a better connection.
+    async fn exchange(&mut self, substream: OpenSubstream) -> io::Result<()> {
+        let (input, output) = substream.socket.split();
+        let (sender, frames) = mpsc::channel(FRAMES_MAX);
+        let mut writing = pin!(frames::write_all(frames, output));
+        let mut replies = pin!(stream::try_unfold(
+            BufReader::new(input),
+            |mut input| async {
+                let frame = Header::read(&mut input)
+                    .await?
+                    .read_rest(&mut input)
+                    .await?;
+                io::Result::Ok(Some((frame, input)))
+            }
+        ));
+
+        let mut pending: BTreeMap<u32, ReplySender> = BTreeMap::new();
+        let mut number = 0_u32;
+        let mut heard_at = Instant::now();
+        let mut is_moving = false;
+        let mut ticks = interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
+        while !(pending.is_empty() && (is_moving || self.used_at.elapsed() >= IDLE_TIME)) {
+            let has_room = !is_moving && pending.len() < REQUESTS_MAX;
+            let requests = &mut self.requests;
+            let next = async { Some((sender.reserve().await.ok()?, requests.recv().await?)) };
+
+            tokio::select! {
+                biased;
+                Some(reply) = replies.next() => {
+                    let Frame { number, message } = reply?;
+                    let waiting = pending.remove(&number).ok_or(io::ErrorKind::InvalidData)?;
+                    drop(waiting.send(Ok(message)));
+                    heard_at = Instant::now();
+                }
+                Some((place, Request { message, reply })) = next, if has_room => {
+                    self.used_at = Instant::now();
+                    if pending.is_empty() {
+                        heard_at = self.used_at;
+                    }
+                    if !reply.is_closed() {
+                        number = number.wrapping_add(1);
+                        pending.insert(number, reply);
+                        place.send(Frame { number, message });
+                    }
+                }
+                result = &mut writing => return result,
+                _ = ticks.tick() => {
+                    if !pending.is_empty() && heard_at.elapsed() > silence_max(self.lane) {
+                        return Err(io::ErrorKind::TimedOut.into());
+                    }
+                    is_moving = substream.is_relayed && is_direct(&self.handle, self.peer).await;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Time without a reply after which a substream counts as broken.
+const fn silence_max(lane: Lane) -> Duration {
+    Duration::from_millis(match lane {
+        Lane::Urgent => 2_500,
+        Lane::Calls => 8_000,
+        // Installing a large snapshot takes long. The urgent lane notices a dead connection.
+        Lane::Log => 90_000,
+    })
+}
+
+async fn is_direct(handle: &Handle, peer: NodeId) -> bool {
+    handle.ask(move |core| core.paths().is_direct(peer)).await == Ok(true)
+}
+
+/// Tries until it succeeds. `None`: the peer lacks the protocol.
+async fn open(handle: Handle, peer: NodeId) -> Option<OpenSubstream> {
+    let begun_at = Instant::now();
+    for look in 0_u32.. {
+        let may_dial = begun_at.elapsed() < EAGER_TIME || look.is_multiple_of(LAZY_LOOKS);
+        let opening = handle.ask(move |core| {
+            let opening = core.paths().open_store_link(peer);
+            if opening.is_none() && may_dial {
+                core.learn_addresses(peer);
+                core.paths().search(peer);
+            }
+            opening
+        });
+
+        if let Ok(Some((carrier, opening))) = opening.await {
+            let is_relayed = carrier == Carrier::Circuit;
+            match timeout(OPEN_TIMEOUT, opening).await {
+                Ok(Ok(socket)) => return socket.map(|socket| OpenSubstream { socket, is_relayed }),
+                Ok(Err(_)) | Err(_) => handle.order(move |core| core.paths().check(peer)),
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    None
+}

@@ -1,0 +1,341 @@
+//! The calls of local programs, at a host or at any other node.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use opus_apps::{PeerName, Permit};
+use opus_core::NodeId;
+use opus_ipc::message::{
+    Code, Fault,
+    state::{
+        StateCommit, StateCommitted, StateGet, StateKeys, StateList, StateOp, StatePage,
+        StateSecrets, StateValues, StateView,
+    },
+};
+use tokio::time::Instant;
+
+pub(crate) use self::queue::Queue;
+use crate::{
+    app::{StoreApp, StoreId},
+    command::{Change, Outcome, Write, WriteId},
+    environment::lock,
+    key::Key,
+    stores::Stores,
+    wire::{self, Age, Answer, Call, Cursor, Query, unexpected, unknown},
+};
+
+mod attempts;
+mod queue;
+mod view;
+
+/// A call fails after this time without a majority.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// The same for a page of an export, for which a host may have to verify a whole file.
+const EXPORT_PATIENCE: Duration = Duration::from_secs(60);
+/// An older index of the log is renewed before a write, which would probably expire with it.
+const FLOOR_AGE_MAX: Duration = Duration::from_secs(30);
+
+/// The calls of one program to one store.
+#[derive(Debug)]
+pub struct Caller<'a> {
+    stores: &'a Stores,
+    app: Arc<StoreApp>,
+    store: StoreId,
+    permit: Option<Permit>,
+    shared: Arc<SharedCaller>,
+    deadline: Instant,
+}
+
+/// What the callers of a node share.
+#[derive(Debug)]
+pub(crate) struct Callers {
+    id: u64,
+    writes: AtomicU64,
+    /// Bounded by the known specs.
+    stores: Mutex<BTreeMap<StoreId, Arc<SharedCaller>>>,
+}
+
+/// What the callers of one store share.
+#[derive(Debug, Default)]
+struct SharedCaller {
+    queue: Queue,
+    /// The index of this node's last acknowledged write, which its reads must include.
+    written: AtomicU64,
+    /// The highest known index, and when it was learnt.
+    floor: Mutex<Option<(u64, Instant)>>,
+    /// The smoothed time that each host takes. A failure counts as [`PATIENCE`].
+    delays: Mutex<BTreeMap<NodeId, Duration>>,
+}
+
+impl Callers {
+    pub(crate) fn new(id: u64) -> Self {
+        Self {
+            id,
+            writes: AtomicU64::default(),
+            stores: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn next_id(&self, floor: u64) -> WriteId {
+        WriteId {
+            floor,
+            caller: self.id,
+            number: self.writes.fetch_add(1, Ordering::Relaxed),
+        }
+    }
+
+    pub(crate) fn retain(&self, is_current: impl Fn(StoreId) -> bool) {
+        lock(&self.stores).retain(|store, _| is_current(*store));
+    }
+}
+
+impl<'a> Caller<'a> {
+    pub(crate) fn new(stores: &'a Stores, app: Arc<StoreApp>, permit: Option<Permit>) -> Self {
+        let store = app.id();
+        Self {
+            shared: Arc::clone(lock(&stores.callers.stores).entry(store).or_default()),
+            deadline: Instant::now() + PATIENCE,
+            stores,
+            app,
+            store,
+            permit,
+        }
+    }
+
+    /// Gives up after `patience`, instead of five seconds.
+    #[must_use]
+    pub fn with_patience(mut self, patience: Duration) -> Self {
+        self.deadline = Instant::now() + patience;
+        self
+    }
+
+    pub async fn get(self, params: StateGet) -> Result<StateValues, Fault> {
+        let bucket = params.bucket.as_deref();
+        let keys = params
+            .keys
+            .into_iter()
+            .map(|key| Key::in_bucket(bucket, key));
+
+        let query = Query::Values(keys.collect());
+        let Answer::Values(values) = self.read(query, self.age(params.local)).await? else {
+            return Err(unexpected());
+        };
+        Ok(values)
+    }
+
+    pub async fn list(self, params: StateList) -> Result<StateKeys, Fault> {
+        let key = |name| Key::in_bucket(params.bucket.as_deref(), name);
+        let query = Query::Keys {
+            prefix: key(params.prefix.unwrap_or_default()),
+            after: params.after.map(key),
+        };
+
+        let Answer::Keys(keys) = self.read(query, self.age(params.local)).await? else {
+            return Err(unexpected());
+        };
+        Ok(keys)
+    }
+
+    /// Needs no majority, so that a replica can start beside a lone copy.
+    pub async fn secrets(self) -> Result<StateSecrets, Fault> {
+        let Answer::Secrets(secrets) = self.read(Query::Secrets, Age::Within(None)).await? else {
+            return Err(unexpected());
+        };
+        Ok(StateSecrets::new(secrets))
+    }
+
+    /// Errors: only after `deadline` may the write take effect, and then once.
+    pub async fn commit(self, params: StateCommit) -> Result<StateCommitted, Fault> {
+        let key = |name| Key::in_bucket(params.bucket.as_deref(), name);
+        let change = |op| match op {
+            StateOp::Set { key: name, value } => Ok((key(name), Change::Set(value))),
+            StateOp::Delete { key: name } => Ok((key(name), Change::Delete)),
+            StateOp::Add { key: name, value } => Ok((key(name), Change::Add(value))),
+            _ => Err(Fault::new(
+                Code::Unsupported,
+                "this node lacks that operation",
+            )),
+        };
+
+        let conditions = params.conditions.into_iter();
+        let write = Write {
+            id: WriteId::default(),
+            conditions: conditions.map(|(name, rev)| (key(name), rev)).collect(),
+            changes: params
+                .ops
+                .into_iter()
+                .map(change)
+                .collect::<Result<_, _>>()?,
+        };
+        self.write(write).await
+    }
+
+    /// `None` deletes the secret.
+    pub async fn set_secret(self, name: String, value: Option<Bytes>) -> Result<(), Fault> {
+        let write = Write {
+            changes: vec![(Key::secret(name), value.map_or(Change::Delete, Change::Set))],
+            ..Write::default()
+        };
+        self.write(write).await.map(drop)
+    }
+
+    /// Shows every host as down if none replies.
+    pub async fn show(self) -> StateView {
+        let (answer, failures) = match self.attempt(&Call::Survey, &self.hosts()).await {
+            Ok(answered) => (Some(answered.answer), BTreeMap::new()),
+            Err(failures) => (None, failures.causes),
+        };
+
+        match answer {
+            Some(Answer::Survey(survey)) => view::of_survey(&self.app.table, &survey),
+            _ => view::of_silence(&self.app.table, &failures),
+        }
+    }
+
+    /// The page after `cursor`. `from`: the only host to ask, which then needs no majority.
+    pub async fn export(
+        mut self,
+        from: Option<NodeId>,
+        cursor: Option<Bytes>,
+    ) -> Result<StatePage, Fault> {
+        let cursor: Option<Cursor> = cursor.as_deref().map(wire::decode).transpose()?;
+        let host = cursor.as_ref().map(|cursor| cursor.host).or(from);
+        let hosts = host.map_or_else(|| self.hosts(), |host| vec![host]);
+        if cursor.is_some() {
+            self.deadline = Instant::now() + EXPORT_PATIENCE;
+        }
+
+        let age = from.map_or(Age::Within(Some(0)), |_| Age::Local);
+        let Answer::Page(page) = self.call(&Call::Export { age, cursor }, &hosts).await? else {
+            return Err(unexpected());
+        };
+        Ok(page)
+    }
+
+    fn age(&self, is_local: bool) -> Age {
+        if is_local {
+            Age::Local
+        } else {
+            Age::Within(self.app.table.staleness_ms)
+        }
+    }
+
+    async fn read(&self, query: Query, age: Age) -> Result<Answer, Fault> {
+        let me = self.stores.env.me();
+        let hosts = if age != Age::Local {
+            self.hosts()
+        } else if self.app.table.has_member(me) {
+            vec![me]
+        } else {
+            let message = "this node is no host of the store, and so has no local copy";
+            return Err(Fault::new(Code::NotFound, message));
+        };
+
+        let after = self.shared.written.load(Ordering::Relaxed);
+        let call = Call::Read { query, age, after };
+        call.check()?;
+
+        let _place = self.shared.queue.enter(0)?;
+        self.call(&call, &hosts).await
+    }
+
+    async fn write(&self, write: Write) -> Result<StateCommitted, Fault> {
+        write.check()?;
+        let _place = self.shared.queue.enter(write.bytes())?;
+
+        loop {
+            let id = self.stores.callers.next_id(self.floor().await?);
+            let call = Call::Write(Write {
+                id,
+                ..write.clone()
+            });
+            let answered = self.attempt(&call, &self.hosts()).await;
+            let answered = answered.map_err(|failures| failures.into_fault(true))?;
+            let Answer::Written(index, outcome) = answered.answer else {
+                return Err(unexpected());
+            };
+
+            self.raise_floor(index);
+            match outcome {
+                Outcome::Done { rev, sums } => {
+                    self.shared.written.fetch_max(index, Ordering::Relaxed);
+                    return Ok(StateCommitted::new(rev, sums));
+                }
+                Outcome::Refused(fault) => {
+                    // A read after a failed condition must show what made it fail.
+                    self.shared.written.fetch_max(index, Ordering::Relaxed);
+                    return Err(fault);
+                }
+                Outcome::Expired if answered.is_only_attempt => {}
+                Outcome::Expired => {
+                    return Err(unknown(
+                        "the write's result is lost; it may have taken effect",
+                    ));
+                }
+            }
+        }
+    }
+
+    async fn floor(&self) -> Result<u64, Fault> {
+        let known = *lock(&self.shared.floor);
+        if let Some((index, _)) = known.filter(|(_, at)| at.elapsed() < FLOOR_AGE_MAX) {
+            return Ok(index);
+        }
+
+        let Answer::Index(index) = self.call(&Call::Position, &self.hosts()).await? else {
+            return Err(unexpected());
+        };
+        Ok(self.raise_floor(index))
+    }
+
+    fn raise_floor(&self, index: u64) -> u64 {
+        let mut floor = lock(&self.shared.floor);
+        let index = floor.map_or(index, |(known, _)| known.max(index));
+        *floor = Some((index, Instant::now()));
+        index
+    }
+
+    /// For calls that change nothing.
+    async fn call(&self, call: &Call, hosts: &[NodeId]) -> Result<Answer, Fault> {
+        let answered = self.attempt(call, hosts).await;
+        let answer = answered
+            .map_err(|failures| failures.into_fault(false))?
+            .answer;
+
+        if let Answer::Refused(fault) = answer {
+            Err(fault)
+        } else {
+            Ok(answer)
+        }
+    }
+
+    /// The nodes to ask, in order: this one, the nearest hosts, and then those that are leaving.
+    fn hosts(&self) -> Vec<NodeId> {
+        let (me, table) = (self.stores.env.me(), &self.app.table);
+        let mut delays = lock(&self.shared.delays);
+        delays.retain(|host, _| table.has_member(*host));
+
+        let mut hosts: Vec<NodeId> = table.members().collect();
+        hosts.sort_by_key(|&host| {
+            (
+                !table.has_host(host),
+                host != me,
+                delays.get(&host).copied(),
+            )
+        });
+        hosts
+    }
+}
+
+/// The start and the end of a peer id, which tell the hosts of one store apart.
+fn short_name(node: NodeId) -> String {
+    let name = PeerName(node).to_string();
+    format!("12D3..{}", &name[name.len() - 6..])
+}

@@ -1,0 +1,323 @@
+//! A running copy: the writes and reads of its callers.
+//!
+//! Each method makes one attempt, and fails at once without a leader. [`crate::caller`] retries.
+
+use std::{
+    io,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use openraft::{Instant as _, ReadPolicy, ServerState, async_runtime::watch::WatchReceiver as _};
+use opus_core::NodeId;
+use opus_ipc::message::Fault;
+use tokio::{
+    sync::{Notify, watch},
+    time::timeout,
+};
+
+use crate::{
+    app::{StoreApp, StoreId},
+    command::{Command, Outcome, Settings, Write},
+    environment::{Environment, Lane, lock},
+    freshness::Freshness,
+    raft::{self, LEADER_SILENCE_MAX, MemberNode, Proposal, Raft, Runtime},
+    storage::{Disk, Log, Machine, Summary, View},
+    transport::{Links, Transport},
+    wire::{self, Age, Answer, Ask, Query, Reply, unavailable, unexpected, unknown},
+};
+
+mod follower;
+mod survey;
+mod upkeep;
+
+/// Limit of one attempt. It exceeds a caller's patience, so that a slow write is not sent again.
+const ATTEMPT_TIME_MAX: Duration = Duration::from_secs(6);
+
+/// The application of a copy. `None` between the founding and the first spec.
+pub(crate) type AppWatch = watch::Receiver<Option<Arc<StoreApp>>>;
+
+pub(crate) struct Host {
+    raft: Raft,
+    log: Log,
+    machine: Machine,
+    summary: watch::Receiver<Summary>,
+    transport: Arc<Transport>,
+    app: AppWatch,
+    freshness: Mutex<Freshness>,
+    read_begun: Notify,
+    round_confirmed: Notify,
+    /// The snapshot that is arriving. Its pages take this lock in order.
+    incoming: tokio::sync::Mutex<Option<follower::Transfer>>,
+}
+
+impl Host {
+    /// Starts Raft on `disk`. The copy is complete once [`Self::run`] is polled too.
+    pub(crate) async fn start(
+        env: Arc<dyn Environment>,
+        store: StoreId,
+        disk: &Arc<Disk>,
+        app: AppWatch,
+    ) -> io::Result<Self> {
+        let (log, machine) = (Log::open(disk).await?, Machine::open(disk).await?);
+        let seed = env.random();
+        let transport = Arc::new(Transport::new(env, store, Arc::clone(disk)));
+
+        let links = Links(Arc::clone(&transport));
+        let config = Arc::new(raft::config());
+        let raft = Raft::new(disk.id(), config, links, log.clone(), machine.clone());
+        let raft = Runtime::scope(seed, Box::pin(raft)).await;
+
+        let host = Self {
+            raft: raft.map_err(io::Error::other)?,
+            summary: machine.summary(),
+            log,
+            machine,
+            transport,
+            app,
+            freshness: Mutex::default(),
+            read_begun: Notify::new(),
+            round_confirmed: Notify::new(),
+            incoming: tokio::sync::Mutex::default(),
+        };
+        host.update_can_rejoin();
+        Ok(host)
+    }
+
+    pub(crate) async fn stop(&self) {
+        // A core that has failed is stopped already.
+        self.raft.shutdown().await.ok();
+    }
+
+    /// Makes this new copy the only voter of its group.
+    pub(crate) async fn found(&self, settings: Settings) -> Result<(), Fault> {
+        let me = (self.disk().id(), MemberNode(self.env().me()));
+        let members = std::collections::BTreeMap::from([me]);
+        self.raft.initialize(members).await.map_err(unavailable)?;
+
+        let waiting = self.raft.wait(Some(ATTEMPT_TIME_MAX));
+        let elected = waiting.state(ServerState::Leader, "founding").await;
+        elected.map_err(unavailable)?;
+        self.commit(&Command::Configure(settings)).await?;
+        self.disk().flush().await.map_err(unavailable)
+    }
+
+    /// Passes a write to the leader.
+    pub(crate) async fn write(&self, write: Write) -> Reply {
+        let leader = self.leader()?;
+        if leader == self.env().me() {
+            return self.propose(write).await;
+        }
+
+        let ask = Ask::Propose(write);
+        let reply = self.transport.request(leader, Lane::Calls, &ask);
+        self.under_one_leader(reply).await
+    }
+
+    /// Appends a write, if this copy leads.
+    pub(crate) async fn propose(&self, write: Write) -> Reply {
+        if !self.is_leading() {
+            return Err(no_majority());
+        }
+
+        let index = self.index();
+        if write.id.floor < index && write.id.is_expired_at(index) {
+            return Ok(Answer::Written(index, Outcome::Expired));
+        }
+        self.commit(&Command::Write(write)).await
+    }
+
+    pub(crate) async fn read(&self, query: Query, age: Age, after: u64) -> Reply {
+        self.await_fresh(age, after).await?;
+
+        let answer = self.disk().run(move |disk| {
+            let view = View::open(disk)?;
+            Ok(match query {
+                Query::Values(keys) => {
+                    let values = view.values(&keys)?;
+                    values.map_or_else(Answer::Refused, Answer::Values)
+                }
+                Query::Keys { prefix, after } => Answer::Keys(view.keys(&prefix, after.as_ref())?),
+                Query::Secrets => Answer::Secrets(view.secrets()?),
+            })
+        });
+        answer.await.map_err(unavailable)
+    }
+
+    /// Waits until the copy is as fresh as `age` demands, and includes the index `after`.
+    pub(crate) async fn await_fresh(&self, age: Age, after: u64) -> Result<(), Fault> {
+        if !self.has_data() {
+            return Err(unavailable("it has not received the store yet"));
+        }
+        let Age::Within(staleness_ms) = age else {
+            return Ok(());
+        };
+        if !self.is_voter() {
+            return Err(unavailable("it does not vote"));
+        }
+
+        let fresh = async {
+            if let Some(staleness_ms) = staleness_ms {
+                self.await_round(Duration::from_millis(staleness_ms)).await;
+            }
+            self.await_applied(after).await;
+        };
+        let fresh = timeout(ATTEMPT_TIME_MAX, fresh).await;
+        fresh.map_err(|_| no_majority())
+    }
+
+    /// The commit index, after a majority has confirmed that this copy leads.
+    pub(crate) async fn read_index(&self) -> Result<u64, Fault> {
+        let confirmed = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await;
+        let (read, _) = confirmed.map_err(|_| no_majority())?;
+        Ok(read.index())
+    }
+
+    /// The last applied entry.
+    pub(crate) fn index(&self) -> u64 {
+        self.summary.borrow().index()
+    }
+
+    pub(crate) fn has_data(&self) -> bool {
+        self.summary.borrow().totals.settings.is_some()
+    }
+
+    pub(crate) fn disk(&self) -> &Arc<Disk> {
+        &self.transport.disk
+    }
+
+    /// Whether the spec or the log lists `node`. Either may be ahead of the other.
+    pub(crate) fn knows(&self, node: NodeId) -> bool {
+        if self.app().is_some_and(|app| app.table.has_member(node)) {
+            return true;
+        }
+
+        let metrics = self.raft.metrics();
+        let members = Arc::clone(&metrics.borrow_watched().membership_config);
+        members
+            .membership()
+            .nodes()
+            .any(|(_, member)| member.0 == node)
+    }
+
+    fn env(&self) -> &dyn Environment {
+        &*self.transport.env
+    }
+
+    fn app(&self) -> Option<Arc<StoreApp>> {
+        self.app.borrow().clone()
+    }
+
+    fn is_voter(&self) -> bool {
+        self.raft.voter_ids().any(|voter| voter == self.disk().id())
+    }
+
+    /// Whether this copy leads, and a majority has answered it recently.
+    fn is_leading(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let is_alone = metrics.membership_config.membership().voter_ids().count() == 1;
+        let answered_at = metrics.last_quorum_acked.as_ref();
+
+        metrics.state == ServerState::Leader
+            && (is_alone || answered_at.is_some_and(|at| at.elapsed() < LEADER_SILENCE_MAX))
+    }
+
+    /// The node of the leader, unless that has gone silent.
+    fn leader(&self) -> Result<NodeId, Fault> {
+        let leader = self.raft.metrics().borrow_watched().current_leader;
+        let leader = leader.ok_or_else(no_majority)?;
+        if leader == self.disk().id() {
+            return Ok(self.env().me());
+        }
+
+        let peers = lock(&self.transport.peers);
+        let node = peers.node_of(leader).ok_or_else(no_majority)?;
+        let is_live = peers.live_copy(self.env().now(), node).is_some();
+        is_live.then_some(node).ok_or_else(no_majority)
+    }
+
+    /// Ends `attempt` when the leader changes, because a dead one never replies.
+    async fn under_one_leader<T>(
+        &self,
+        attempt: impl Future<Output = Result<T, Fault>>,
+    ) -> Result<T, Fault> {
+        let mut server = self.raft.server_metrics();
+        let leader = server.borrow_watched().current_leader;
+        let replaced = async {
+            while server.borrow_watched().current_leader == leader {
+                if server.changed().await.is_err() {
+                    break;
+                }
+            }
+        };
+
+        tokio::select! {
+            biased;
+            result = attempt => result,
+            _ = timeout(ATTEMPT_TIME_MAX, replaced) => Err(unknown(no_majority().msg)),
+        }
+    }
+
+    async fn commit(&self, command: &Command) -> Reply {
+        let written = self.raft.client_write(Proposal(wire::encode(command)));
+        // Even an entry that this copy has dropped may be committed by another.
+        let written = async { written.await.map_err(|_| unknown(no_majority().msg)) };
+        let written = self.under_one_leader(written).await?;
+
+        let index = written.log_id.index;
+        Ok(match written.data {
+            Some(outcome) => Answer::Written(index, outcome),
+            None => Answer::Index(index),
+        })
+    }
+
+    async fn await_applied(&self, index: u64) {
+        let mut summary = self.summary.clone();
+        // `self.machine` holds the sender.
+        summary
+            .wait_for(|summary| summary.index() >= index)
+            .await
+            .ok();
+    }
+
+    async fn await_round(&self, staleness: Duration) {
+        let read = lock(&self.freshness).begin_read(self.env().now(), staleness);
+        self.read_begun.notify_one();
+
+        loop {
+            let confirmed = self.round_confirmed.notified();
+            if lock(&self.freshness).allows(read) {
+                return;
+            }
+            confirmed.await;
+        }
+    }
+
+    /// See [`crate::freshness`].
+    async fn run_round(&self) -> Result<(), Fault> {
+        let leader = self.leader()?;
+        let round = lock(&self.freshness).begin_round(self.env().now());
+
+        let index = if leader == self.env().me() {
+            self.read_index().await?
+        } else {
+            let reply = self
+                .transport
+                .request(leader, Lane::Urgent, &Ask::ReadIndex);
+            let Answer::Index(index) = reply.await? else {
+                return Err(unexpected());
+            };
+            index
+        };
+        self.await_applied(index).await;
+
+        lock(&self.freshness).confirm(round);
+        self.round_confirmed.notify_waiters();
+        Ok(())
+    }
+}
+
+fn no_majority() -> Fault {
+    unavailable("it reaches no majority")
+}

@@ -1,0 +1,155 @@
+//! Passes the Raft messages of other members to openraft.
+
+use std::io;
+
+use openraft::{
+    async_runtime::watch::WatchReceiver as _,
+    raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest},
+    type_config::alias::SnapshotOf,
+};
+use opus_core::NodeId;
+
+use super::Host;
+use crate::{
+    raft::{Entry, Types, Vote},
+    storage::{Row, SnapshotRows, Summary},
+    wire::{Answer, Header, RaftAnswer, RaftAsk, Reply, unavailable},
+};
+
+/// The next page of a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Transfer {
+    id: u64,
+    number: u64,
+}
+
+impl Host {
+    /// Messages keep their order if their futures are first polled in that order.
+    pub(crate) async fn on_raft(&self, node: NodeId, header: Header, ask: RaftAsk) -> Reply {
+        if let Err(reply) = self.transport.admit(node, header) {
+            return *reply;
+        }
+
+        let answer = self.answer(ask).await.map_err(unavailable)?;
+        Ok(Answer::Raft(self.transport.stamp(), answer))
+    }
+
+    async fn answer(&self, ask: RaftAsk) -> io::Result<RaftAnswer> {
+        match ask {
+            RaftAsk::Append(vote, previous, entries, committed) => {
+                let entries = entries.into_iter().map(Entry::try_from);
+                let rpc = AppendEntriesRequest {
+                    vote: vote.into(),
+                    prev_log_id: previous.map(Into::into),
+                    entries: entries.collect::<io::Result<_>>()?,
+                    leader_commit: committed.map(Into::into),
+                };
+                self.append(rpc).await
+            }
+            RaftAsk::Vote {
+                is_trial,
+                vote,
+                last,
+                handed_over_by,
+            } => {
+                let rpc = VoteRequest {
+                    vote: vote.into(),
+                    last_log_id: last.map(Into::into),
+                    leadership_transfer_from: handed_over_by.map(Into::into),
+                };
+                self.vote(rpc, is_trial).await
+            }
+            RaftAsk::HandOver { vote, to, last } => {
+                let rpc = TransferLeaderRequest::new(vote.into(), to, last.map(Into::into));
+                let handled = self.raft.handle_transfer_leader(rpc).await;
+                // After a refusal, the members elect a leader as usual.
+                handled
+                    .map(|_| RaftAnswer::HandedOver)
+                    .map_err(io::Error::other)
+            }
+            RaftAsk::Page {
+                vote,
+                transfer,
+                number,
+                rows,
+                summary,
+            } => {
+                let page = Transfer {
+                    id: transfer,
+                    number,
+                };
+                let vote = self.receive(vote.into(), page, rows, summary).await?;
+                Ok(RaftAnswer::Vote(vote.into()))
+            }
+        }
+    }
+
+    async fn append(&self, rpc: AppendEntriesRequest<Types>) -> io::Result<RaftAnswer> {
+        // openraft asserts this.
+        let mut previous = rpc.prev_log_id;
+        for entry in &rpc.entries {
+            let index = previous.map_or(Some(0), |previous| previous.index.checked_add(1));
+            if Some(entry.log_id.index) != index || Some(entry.log_id) < previous {
+                return Err(io::Error::other("the entries are not consecutive"));
+            }
+            previous = Some(entry.log_id);
+        }
+        if !rpc.vote.committed {
+            return Err(io::Error::other("the sender has won no election"));
+        }
+
+        let result = self.raft.append_entries(rpc).await;
+        Ok(match result.map_err(io::Error::other)? {
+            Ok(matched) => RaftAnswer::Appended(matched.map(Into::into)),
+            Err(AppendError::Conflict { log_id, .. }) => RaftAnswer::Conflict(log_id.into()),
+            Err(AppendError::HigherVote(vote)) => RaftAnswer::Vote(vote.into()),
+        })
+    }
+
+    async fn vote(&self, rpc: VoteRequest<Types>, is_trial: bool) -> io::Result<RaftAnswer> {
+        let ballot = if is_trial {
+            self.raft.pre_vote(rpc).await
+        } else {
+            self.raft.vote(rpc).await
+        };
+
+        let ballot = ballot.map_err(io::Error::other)?;
+        Ok(RaftAnswer::Ballot {
+            vote: ballot.vote.into(),
+            is_granted: ballot.vote_granted,
+            last: ballot.last_log_id.map(Into::into),
+        })
+    }
+
+    /// Stores a page, and installs the snapshot after the last one. Returns this copy's vote.
+    async fn receive(
+        &self,
+        vote: Vote,
+        page: Transfer,
+        rows: Vec<Row>,
+        summary: Option<Box<Summary>>,
+    ) -> io::Result<Vote> {
+        let mut expected = self.incoming.lock().await;
+        let own_vote = self.raft.metrics().borrow_watched().vote;
+        if own_vote > vote {
+            return Ok(own_vote);
+        } else if page.number > 0 && *expected != Some(page) {
+            return Err(io::Error::other("it lacks the previous page"));
+        }
+
+        *expected = None;
+        self.machine.receive(page.number == 0, rows).await?;
+        let Some(summary) = summary else {
+            let number = page.number + 1;
+            *expected = Some(Transfer { number, ..page });
+            return Ok(vote);
+        };
+
+        let snapshot = SnapshotOf::<Types, _> {
+            meta: summary.meta()?,
+            snapshot: SnapshotRows::Received,
+        };
+        let installed = self.raft.install_full_snapshot(vote, snapshot).await;
+        Ok(installed.map_err(io::Error::other)?.vote)
+    }
+}

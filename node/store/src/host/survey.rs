@@ -1,0 +1,117 @@
+//! The roles and the progress of all members, for `state show` and `status`.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use futures::future::join_all;
+use opus_core::NodeId;
+use opus_ipc::message::Fault;
+use tokio::time::timeout;
+
+use super::Host;
+use crate::{
+    environment::{Lane, LinkError},
+    raft::CopyId,
+    wire::{Answer, Ask, Role, Survey, SurveyedMember, unavailable, unexpected},
+};
+
+/// A member that takes longer is shown as down.
+const HELLO_TIMEOUT: Duration = Duration::from_millis(1_200);
+/// Time for the leader's own survey.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A member's report on itself.
+pub(super) struct Greeting {
+    copy: CopyId,
+    index: u64,
+    is_leading: bool,
+}
+
+impl Host {
+    pub(crate) fn hello(&self) -> Answer {
+        Answer::Hello(self.disk().id(), self.index(), self.is_leading())
+    }
+
+    /// The leader's survey, since it has links to all members; or else this copy's own.
+    pub(crate) async fn best_survey(&self) -> Survey {
+        let of_leader = async {
+            let leader = self.leader().ok().filter(|&node| node != self.env().me())?;
+            let reply = self.transport.request(leader, Lane::Urgent, &Ask::Survey);
+            timeout(LEADER_TIMEOUT, reply).await.ok()?.ok()
+        };
+
+        match tokio::join!(of_leader, self.survey()) {
+            (Some(Answer::Survey(survey)), _) => *survey,
+            (_, own) => own,
+        }
+    }
+
+    pub(crate) async fn survey(&self) -> Survey {
+        let nodes = self.member_nodes();
+        let greetings = join_all(nodes.iter().map(|&node| self.greet(node)));
+        let confirmed = timeout(HELLO_TIMEOUT, self.read_index());
+        let (greetings, confirmed) = tokio::join!(greetings, confirmed);
+
+        let voters: BTreeSet<CopyId> = self.raft.voter_ids().collect();
+        let role = |greeting: &Greeting| {
+            if greeting.is_leading {
+                Role::Leader
+            } else if voters.contains(&greeting.copy) {
+                Role::Follower
+            } else {
+                Role::Joining
+            }
+        };
+        let members = nodes.into_iter().zip(greetings).map(|(node, greeting)| {
+            let state = greeting.map(|greeting| (role(&greeting), greeting.index));
+            let state = state.map_err(|fault| fault.msg);
+            SurveyedMember { node, state }
+        });
+
+        let totals = self.summary.borrow().totals.clone();
+        let hosts = totals.settings.as_ref().map(|settings| &settings.hosts);
+        let is_final = |(group, hosts): (crate::members::Group, &Vec<_>)| group.is_settled(hosts);
+        Survey {
+            is_settled: matches!(confirmed, Ok(Ok(_)))
+                && self.group().zip(hosts).is_some_and(is_final),
+            members: members.collect(),
+            totals,
+        }
+    }
+
+    /// The nodes of the group and the hosts of the spec.
+    pub(super) fn member_nodes(&self) -> BTreeSet<NodeId> {
+        use openraft::async_runtime::watch::WatchReceiver as _;
+
+        let members =
+            std::sync::Arc::clone(&self.raft.metrics().borrow_watched().membership_config);
+        let mut nodes: BTreeSet<_> = members
+            .membership()
+            .nodes()
+            .map(|(_, node)| node.0)
+            .collect();
+        if let Some(app) = self.app() {
+            nodes.extend(app.table.hosts.iter().map(|host| host.0));
+        }
+        nodes
+    }
+
+    pub(super) async fn greet(&self, node: NodeId) -> Result<Greeting, Fault> {
+        let answer = if node == self.env().me() {
+            self.hello()
+        } else {
+            let reply = self.transport.request(node, Lane::Urgent, &Ask::Hello);
+            let reply = timeout(HELLO_TIMEOUT, reply).await;
+            reply.map_err(|_| unavailable(LinkError::Lost))??
+        };
+
+        let Answer::Hello(copy, index, is_leading) = answer else {
+            return Err(unexpected());
+        };
+        self.transport.hear(node, copy, None).ok();
+        Ok(Greeting {
+            copy,
+            index,
+            is_leading,
+        })
+    }
+}

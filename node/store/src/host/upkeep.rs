@@ -1,0 +1,232 @@
+//! The standing tasks of a copy: rounds for reads, greetings, compaction, and following the spec.
+
+use std::{collections::BTreeSet, convert::Infallible, io, sync::atomic::Ordering, time::Duration};
+
+use futures::future::join_all;
+use openraft::{ChangeMembers, ServerState, async_runtime::watch::WatchReceiver as _};
+use opus_ipc::message::Fault;
+use tokio::time::{sleep, timeout};
+
+use super::Host;
+use crate::{
+    command::{Command, Settings},
+    compaction::last_to_drop,
+    environment::lock,
+    members::{Group, Member, Step},
+    raft::MemberNode,
+    storage::damaged,
+    wire::unknown,
+};
+
+const TICK: Duration = Duration::from_millis(250);
+const ROUND_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Interval of a leader's greetings to hosts that it does not hear.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval of a follower's greetings. They keep its links open, so an election needs no dial.
+const GREETING_INTERVAL: Duration = Duration::from_secs(20);
+/// Entries that a member may lack when it begins to vote.
+const LAG_MAX: u64 = 128;
+
+impl Host {
+    /// Runs until the copy cannot go on. Returns the cause.
+    pub(crate) async fn run(&self) -> io::Error {
+        tokio::select! {
+            biased;
+            failure = self.maintain() => failure,
+            never = self.serve_rounds() => match never {},
+            never = self.greet_members() => match never {},
+            never = self.follow_spec() => match never {},
+        }
+    }
+
+    pub(super) fn update_can_rejoin(&self) {
+        let can_rejoin = self.app().is_some_and(|app| app.can_rejoin());
+        self.transport
+            .can_rejoin
+            .store(can_rejoin, Ordering::Relaxed);
+    }
+
+    /// The group, if this copy leads it and no change is under way.
+    pub(super) fn group(&self) -> Option<Group> {
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let stored = &metrics.membership_config;
+        let is_committed = stored.log_id() == metrics.committed_membership_config.log_id();
+        if metrics.state != ServerState::Leader || !is_committed {
+            return None;
+        }
+
+        let (now, nodes) = (self.env().now(), self.member_nodes());
+        let peers = lock(&self.transport.peers);
+        let live = nodes
+            .into_iter()
+            .filter_map(|node| Some((node, peers.live_copy(now, node)?)));
+
+        let membership = stored.membership();
+        let matched = metrics.replication.as_ref()?;
+        let applied = self.index();
+        let members = membership.nodes().map(|(&copy, node)| {
+            let matched = matched.get(&copy).copied().flatten();
+            Member {
+                copy,
+                node: node.0,
+                is_voter: membership.voter_ids().any(|voter| voter == copy),
+                has_caught_up: matched.is_some_and(|last| last.index + LAG_MAX >= applied),
+            }
+        });
+
+        Some(Group {
+            leader: metrics.id,
+            members: members.collect(),
+            joint_target: membership.get_joint_config().get(1).cloned(),
+            live: live.chain([(self.env().me(), metrics.id)]).collect(),
+        })
+    }
+
+    async fn maintain(&self) -> io::Error {
+        let mut index = self.index();
+        loop {
+            sleep(TICK).await;
+            self.update_can_rejoin();
+
+            let running = self.raft.metrics().borrow_watched().running_state.clone();
+            if let Some(failure) = self.disk().failure() {
+                return failure;
+            } else if self.transport.is_outdated() {
+                return damaged("it is older than what this host has confirmed");
+            } else if let Err(fatal) = running.and(self.compact().await) {
+                return io::Error::other(fatal);
+            }
+
+            // While entries arrive, their syncs suffice.
+            if std::mem::replace(&mut index, self.index()) == self.index()
+                && let Err(failure) = self.disk().flush().await
+            {
+                return failure;
+            }
+        }
+    }
+
+    /// Also shows a core that has panicked, which its metrics do not.
+    async fn compact(&self) -> Result<(), openraft::errors::Fatal<crate::raft::Types>> {
+        self.raft.is_initialized().await?;
+        let Some(last) = self.last_to_drop() else {
+            return Ok(());
+        };
+
+        // openraft drops only what its last snapshot covers, so this takes two ticks.
+        self.raft.trigger().purge_log(last).await?;
+        self.raft.trigger().snapshot().await
+    }
+
+    fn last_to_drop(&self) -> Option<u64> {
+        let quota = self.summary.borrow().totals.settings.as_ref()?.bytes_max;
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let applied = metrics.purged.map_or(0, |purged| purged.index + 1)..=self.index();
+
+        let now = self.env().now();
+        let peers = lock(&self.transport.peers);
+        let is_live = |copy| {
+            let node = peers.node_of(copy);
+            node.is_some_and(|node| peers.live_copy(now, node).is_some())
+        };
+        let live = metrics
+            .replication
+            .iter()
+            .flatten()
+            .filter(|(copy, _)| is_live(**copy));
+        let slowest = live
+            .map(|(_, matched)| matched.map_or(0, |last| last.index))
+            .min();
+
+        last_to_drop(&applied, self.log.bytes(), quota, slowest)
+    }
+
+    async fn serve_rounds(&self) -> Infallible {
+        loop {
+            let wait = lock(&self.freshness).next_round_in(self.env().now());
+            match wait {
+                None => self.read_begun.notified().await,
+                Some(Duration::ZERO) => {
+                    if self.under_one_leader(self.run_round()).await.is_err() {
+                        sleep(ROUND_RETRY_DELAY).await;
+                    }
+                }
+                Some(wait) => drop(timeout(wait, self.read_begun.notified()).await),
+            }
+        }
+    }
+
+    async fn greet_members(&self) -> Infallible {
+        let mut all_due_at = Duration::ZERO;
+        loop {
+            let now = self.env().now();
+            let mut nodes = self.member_nodes();
+
+            if self.raft.is_leader() {
+                let peers = lock(&self.transport.peers);
+                nodes.retain(|&node| peers.live_copy(now, node).is_none());
+            } else if now >= all_due_at && self.is_voter() {
+                all_due_at = now + GREETING_INTERVAL;
+                let leader = self.leader().ok();
+                nodes.retain(|&node| Some(node) != leader);
+            } else {
+                nodes.clear();
+            }
+
+            join_all(nodes.into_iter().map(|node| self.greet(node))).await;
+            sleep(SEARCH_INTERVAL).await;
+        }
+    }
+
+    async fn follow_spec(&self) -> Infallible {
+        loop {
+            match self.under_one_leader(self.take_step()).await {
+                Ok(true) => tokio::task::yield_now().await,
+                Ok(false) => sleep(TICK).await,
+                Err(fault) => {
+                    tracing::debug!(%fault, "failed to change the members of a store");
+                    sleep(TICK).await;
+                }
+            }
+        }
+    }
+
+    /// Returns whether the next step may follow at once.
+    async fn take_step(&self) -> Result<bool, Fault> {
+        let settings = self.summary.borrow().totals.settings.clone();
+        let (Some(settings), Some(app), true) = (settings, self.app(), self.is_leading()) else {
+            return Ok(false);
+        };
+
+        // The members follow the log, so a leader with an older spec undoes nothing.
+        if app.version >= settings.version && !settings.agree_with(&app.table) {
+            let settings = Settings::new(&app.table, app.version);
+            return self
+                .commit(&Command::Configure(settings))
+                .await
+                .map(|_| true);
+        }
+
+        let Some(step) = self
+            .group()
+            .and_then(|group| group.next_step(&settings.hosts))
+        else {
+            return Ok(false);
+        };
+        tracing::debug!(?step, "changing the members of a store");
+
+        let change = match step {
+            Step::AddLearner { copy, node } => {
+                ChangeMembers::AddNodes([(copy, MemberNode(node))].into())
+            }
+            Step::RemoveLearner(copy) => ChangeMembers::RemoveNodes(BTreeSet::from([copy])),
+            Step::SetVoters(voters) => ChangeMembers::ReplaceAllVoters(voters),
+            Step::HandOver(copy) => {
+                let begun = self.raft.trigger().transfer_leader(copy).await;
+                return begun.map(|()| false).map_err(unknown);
+            }
+        };
+        let changed = self.raft.change_membership(change, false).await;
+        changed.map(|_| true).map_err(unknown)
+    }
+}

@@ -1,0 +1,309 @@
+//! The file of one copy: its log, its replicated rows, and what only this host knows.
+//!
+//! All share one redb database, so its commits reach the disk in order. Only votes and entries wait
+//! for a sync. Applying them does not, because a restart applies them again.
+
+use std::{
+    fmt, io,
+    sync::{
+        Arc, Mutex, PoisonError, RwLock,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+};
+
+use opus_core::codec;
+use redb::{
+    Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition,
+    WriteTransaction,
+};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+pub(crate) use self::{
+    log::Log,
+    machine::{Machine, SnapshotRows, Summary},
+    view::{Row, View},
+};
+use crate::{
+    environment::{Environment, StoreFile, blocking, lock},
+    raft::CopyId,
+};
+
+mod backend;
+mod log;
+mod machine;
+#[cfg(test)]
+mod tests;
+mod view;
+
+const FORMAT: u32 = 1;
+/// The system's cache holds the rest.
+const CACHE_BYTES: usize = 4 << 20;
+/// redb verifies pages only when it opens a file, so each row has a checksum of its own.
+const CHECKSUM_BYTES: usize = 4;
+
+type Rows = TableDefinition<'static, &'static [u8], &'static [u8]>;
+
+/// See [`crate::key`].
+const ROWS: Rows = TableDefinition::new("rows");
+/// The part of a snapshot that has arrived.
+const INCOMING: Rows = TableDefinition::new("incoming");
+/// Entries by their index, big-endian.
+const LOG: Rows = TableDefinition::new("log");
+const LOCAL: Rows = TableDefinition::new("local");
+
+const IDENTITY_ROW: &[u8] = b"identity";
+
+/// An open file.
+pub(crate) struct Disk {
+    env: Arc<dyn Environment>,
+    /// `None` once closed.
+    database: RwLock<Option<Database>>,
+    id: CopyId,
+    birth: Option<u64>,
+    is_copied: bool,
+    /// Commits that the disk has confirmed, in the life of the file.
+    syncs: AtomicU64,
+    has_unsynced: AtomicBool,
+    /// The first error of the file. redb accepts no commit after one.
+    failure: Mutex<Option<io::Error>>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Identity {
+    format: u32,
+    id: CopyId,
+    birth: Option<u64>,
+    syncs: u64,
+}
+
+/// Whether a commit waits for the disk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Commit {
+    Synced,
+    Lazy,
+}
+
+impl Disk {
+    /// Verifies all of `file`, or begins an empty one. Blocks. Errors: see [`is_damage`].
+    pub(crate) fn open(env: Arc<dyn Environment>, file: StoreFile) -> io::Result<Arc<Self>> {
+        let database = Database::builder()
+            .set_cache_size(CACHE_BYTES)
+            .set_check_integrity_on_open(true)
+            .create_with_backend(backend::Boxed(file.backend))
+            .map_err(io_error)?;
+
+        let reading = database.begin_read().map_err(io_error)?;
+        let stored: Option<Identity> = match reading.open_table(LOCAL) {
+            Err(redb::TableError::TableDoesNotExist(_)) => None,
+            local => get(&local.map_err(io_error)?, IDENTITY_ROW)?,
+        };
+        drop(reading);
+        if stored.as_ref().is_some_and(|stored| stored.format > FORMAT) {
+            return Err(io::Error::other(
+                "a newer release wrote it; upgrade this node",
+            ));
+        }
+
+        let is_new = stored.is_none();
+        let identity = stored.unwrap_or_else(|| Identity {
+            format: FORMAT,
+            id: env.random(),
+            birth: file.birth,
+            syncs: 0,
+        });
+        let births = identity.birth.zip(file.birth);
+        let disk = Self {
+            env,
+            database: RwLock::new(Some(database)),
+            id: identity.id,
+            birth: file.birth,
+            is_copied: births.is_some_and(|(stored, actual)| stored != actual),
+            syncs: identity.syncs.into(),
+            has_unsynced: false.into(),
+            failure: Mutex::default(),
+        };
+
+        if is_new {
+            disk.transact(Commit::Synced, |writing| {
+                writing.open_table(ROWS).map_err(io_error)?;
+                writing.open_table(LOG).map(drop).map_err(io_error)
+            })?;
+        }
+        Ok(Arc::new(disk))
+    }
+
+    pub(crate) const fn id(&self) -> CopyId {
+        self.id
+    }
+
+    /// Whether the file was copied since its last commit, and so may come from a backup.
+    pub(crate) const fn is_copied(&self) -> bool {
+        self.is_copied
+    }
+
+    pub(crate) fn syncs(&self) -> u64 {
+        self.syncs.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn failure(&self) -> Option<io::Error> {
+        lock(&self.failure).as_ref().map(duplicate)
+    }
+
+    /// Syncs what was applied since the last entry, so that a lone host restarts with it.
+    pub(crate) async fn flush(self: &Arc<Self>) -> io::Result<()> {
+        if !self.has_unsynced.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        self.run(|disk| disk.transact(Commit::Synced, |_| Ok(())))
+            .await
+    }
+
+    /// Releases the file, even while tasks still hold this. Blocks.
+    pub(crate) fn close(&self) {
+        let database = self.database.write();
+        database.unwrap_or_else(PoisonError::into_inner).take();
+    }
+
+    /// Runs `job` off the executor. Its error stops the copy.
+    pub(crate) async fn run<T: Send + 'static>(
+        self: &Arc<Self>,
+        job: impl FnOnce(&Arc<Self>) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let disk = Arc::clone(self);
+        let result = blocking(&*self.env, move || job(&disk)).await;
+
+        if let Err(error) = &result {
+            lock(&self.failure).get_or_insert_with(|| duplicate(error));
+        }
+        result
+    }
+
+    fn begin_read(&self) -> io::Result<ReadTransaction> {
+        self.with_database(|database| database.begin_read().map_err(io_error))
+    }
+
+    fn transact<T>(
+        &self,
+        commit: Commit,
+        change: impl FnOnce(&WriteTransaction) -> io::Result<T>,
+    ) -> io::Result<T> {
+        self.with_database(|database| {
+            let mut writing = database.begin_write().map_err(io_error)?;
+            let result = change(&writing)?;
+
+            if commit == Commit::Lazy {
+                writing.set_durability(Durability::None).map_err(io_error)?;
+                self.has_unsynced.store(true, Ordering::Relaxed);
+                return writing.commit().map(|()| result).map_err(io_error);
+            }
+
+            let syncs = self.count_sync(&writing)?;
+            self.has_unsynced.store(false, Ordering::Relaxed);
+            writing.commit().map_err(io_error)?;
+            self.syncs.fetch_max(syncs, Ordering::Release);
+            Ok(result)
+        })
+    }
+
+    fn count_sync(&self, writing: &WriteTransaction) -> io::Result<u64> {
+        let mut local = writing.open_table(LOCAL).map_err(io_error)?;
+        let stored: Option<Identity> = get(&local, IDENTITY_ROW)?;
+
+        let identity = Identity {
+            format: FORMAT,
+            id: self.id,
+            birth: self.birth,
+            syncs: stored.map_or(0, |stored| stored.syncs) + 1,
+        };
+        put(&mut local, IDENTITY_ROW, &identity)?;
+        Ok(identity.syncs)
+    }
+
+    fn with_database<T>(&self, job: impl FnOnce(&Database) -> io::Result<T>) -> io::Result<T> {
+        let database = self.database.read().unwrap_or_else(PoisonError::into_inner);
+        let closed = || io::Error::other("the file is closed");
+        job(database.as_ref().ok_or_else(closed)?)
+    }
+}
+
+impl fmt::Debug for Disk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the file of copy {:x}", self.id)
+    }
+}
+
+/// Whether the file's bytes are wrong, so that opening it again cannot help.
+pub(crate) fn is_damage(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidData, UnexpectedEof};
+    matches!(error.kind(), InvalidData | UnexpectedEof)
+}
+
+pub(crate) fn damaged(cause: impl fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, cause.to_string())
+}
+
+fn duplicate(error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), error.to_string())
+}
+
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "redb's errors are non-exhaustive"
+)]
+fn io_error(error: impl Into<redb::Error>) -> io::Error {
+    match error.into() {
+        redb::Error::Io(error) => error,
+        redb::Error::Corrupted(cause) => damaged(cause),
+        other => io::Error::other(other.to_string()),
+    }
+}
+
+fn checksum(row: &[u8], value: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    let mut sum = [0; CHECKSUM_BYTES];
+    let mut hasher = blake3::Hasher::new();
+    hasher
+        .update(row)
+        .update(value)
+        .finalize_xof()
+        .fill(&mut sum);
+    sum
+}
+
+/// Appends the checksum to the value of `row`.
+fn seal(row: &[u8], mut value: Vec<u8>) -> Vec<u8> {
+    let sum = checksum(row, &value);
+    value.extend(sum);
+    value
+}
+
+fn unseal<'a>(row: &[u8], sealed: &'a [u8]) -> io::Result<&'a [u8]> {
+    match sealed.split_last_chunk() {
+        Some((value, sum)) if *sum == checksum(row, value) => Ok(value),
+        Some(_) | None => Err(damaged("a row fails its checksum")),
+    }
+}
+
+fn decode<T: DeserializeOwned>(row: &[u8], sealed: &[u8]) -> io::Result<T> {
+    // The checksum holds, so the row is as it was written.
+    cbor4ii::serde::from_slice(unseal(row, sealed)?)
+        .map_err(|_| io::Error::other("a newer release wrote it; upgrade this node"))
+}
+
+fn get<T: DeserializeOwned>(
+    table: &impl ReadableTable<&'static [u8], &'static [u8]>,
+    row: &[u8],
+) -> io::Result<Option<T>> {
+    let sealed = table.get(row).map_err(io_error)?;
+    sealed.map(|sealed| decode(row, sealed.value())).transpose()
+}
+
+/// Returns the size of the stored value.
+fn put(
+    table: &mut redb::Table<'_, &'static [u8], &'static [u8]>,
+    row: &[u8],
+    value: &impl Serialize,
+) -> io::Result<usize> {
+    let sealed = seal(row, codec::encode(value));
+    table.insert(row, &sealed[..]).map_err(io_error)?;
+    Ok(sealed.len())
+}

@@ -1,0 +1,181 @@
+//! One revision of the replicated rows, for reads, exports and snapshots.
+
+use std::{fmt, io, ops::Bound, sync::Arc};
+
+use bytes::Bytes;
+use opus_ipc::message::{
+    Fault,
+    state::{
+        CALL_BYTES_MAX, CALL_KEYS_MAX, LIST_KEYS_MAX, StateEntry, StateKeys, StateValue,
+        StateValues,
+    },
+};
+use redb::{ReadOnlyTable, ReadableTable};
+
+use super::{Disk, ROWS, Summary, damaged, get, io_error, seal, unseal};
+use crate::key::{Key, SECRET_ROW, SUMMARY_ROW, check_size};
+
+/// Bytes and rows of a snapshot's page, unless its first row is larger.
+const PAGE_BYTES_MAX: usize = 256 << 10;
+const PAGE_ROWS_MAX: usize = 2_048;
+
+/// A row and its sealed value.
+pub(crate) type Row = (Bytes, Bytes);
+
+/// A read transaction. Its methods block. While it exists, the file cannot reuse changed pages.
+pub(crate) struct View {
+    pub(crate) disk: Arc<Disk>,
+    pub(crate) summary: Summary,
+    rows: ReadOnlyTable<&'static [u8], &'static [u8]>,
+}
+
+/// The entries that one call may carry, and the row to continue after, unless they are the last.
+pub(crate) struct EntryPage {
+    pub(crate) entries: Vec<StateEntry>,
+    pub(crate) last_row: Option<Bytes>,
+}
+
+impl View {
+    pub(crate) fn open(disk: &Arc<Disk>) -> io::Result<Self> {
+        let rows = disk.begin_read()?.open_table(ROWS).map_err(io_error)?;
+        Ok(Self {
+            disk: Arc::clone(disk),
+            summary: get(&rows, &[SUMMARY_ROW])?.unwrap_or_default(),
+            rows,
+        })
+    }
+
+    /// The inner error is `too_large`.
+    pub(crate) fn values(&self, keys: &[Key]) -> io::Result<Result<StateValues, Fault>> {
+        let mut values = Vec::new();
+        let mut bytes = 0;
+
+        for key in keys {
+            let value = stored_value(&self.rows, key)?;
+            bytes += value.as_ref().map_or(0, |value| value.value.len());
+            if let Err(fault) = check_size("the bytes of a result", bytes, CALL_BYTES_MAX) {
+                return Ok(Err(fault));
+            }
+            values.push(value);
+        }
+        Ok(Ok(StateValues::new(self.summary.totals.rev, values)))
+    }
+
+    /// The keys that begin with `prefix`, and follow `after`.
+    pub(crate) fn keys(&self, prefix: &Key, after: Option<&Key>) -> io::Result<StateKeys> {
+        let (first, after) = (prefix.row(), after.map(Key::row));
+        let start = match &after {
+            Some(after) if *after >= first => Bound::Excluded(&after[..]),
+            Some(_) | None => Bound::Included(&first[..]),
+        };
+
+        let mut keys = Vec::new();
+        for stored in self
+            .rows
+            .range((start, Bound::Unbounded))
+            .map_err(io_error)?
+        {
+            let (row, _) = stored.map_err(io_error)?;
+            if !row.value().starts_with(&first) {
+                break;
+            } else if keys.len() == LIST_KEYS_MAX {
+                return Ok(StateKeys::new(keys, true));
+            }
+            keys.push(key_of(row.value())?.name);
+        }
+        Ok(StateKeys::new(keys, false))
+    }
+
+    pub(crate) fn secrets(&self) -> io::Result<Vec<(String, Bytes)>> {
+        let mut secrets = Vec::new();
+        for name in self.keys(&Key::secret(String::new()), None)?.keys {
+            let stored = stored_value(&self.rows, &Key::secret(name.clone()))?;
+            secrets.extend(stored.map(|stored| (name, stored.value)));
+        }
+        Ok(secrets)
+    }
+
+    /// The next secrets and keys of an export.
+    pub(crate) fn entries(&self, after: Option<&[u8]>) -> io::Result<EntryPage> {
+        let first = Bound::Included(&[SECRET_ROW][..]);
+        let after = after.filter(|&row| row >= &[SECRET_ROW][..]);
+        let range = (after.map_or(first, Bound::Excluded), Bound::Unbounded);
+
+        let mut entries = Vec::new();
+        let mut last_row = None;
+        let mut bytes = 0;
+        for stored in self.rows.range(range).map_err(io_error)? {
+            let (row, sealed) = stored.map_err(io_error)?;
+            let key = key_of(row.value())?;
+            let value = unpack(row.value(), sealed.value())?.value;
+
+            bytes += key.name.len() + value.len();
+            if bytes > CALL_BYTES_MAX || entries.len() == CALL_KEYS_MAX {
+                return Ok(EntryPage { entries, last_row });
+            }
+            entries.push(StateEntry::new(key.bucket, key.name, value));
+            last_row = Some(Bytes::copy_from_slice(row.value()));
+        }
+
+        let last_row = None;
+        Ok(EntryPage { entries, last_row })
+    }
+
+    /// The next rows of a snapshot. Empty at its end.
+    pub(crate) fn page(&self, after: Option<&[u8]>) -> io::Result<Vec<Row>> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let mut page = Vec::new();
+        let mut bytes = 0;
+
+        for stored in self
+            .rows
+            .range((start, Bound::Unbounded))
+            .map_err(io_error)?
+        {
+            let (row, sealed) = stored.map_err(io_error)?;
+            let (row, sealed) = (row.value(), sealed.value());
+
+            bytes += row.len() + sealed.len();
+            if (bytes > PAGE_BYTES_MAX && !page.is_empty()) || page.len() == PAGE_ROWS_MAX {
+                break;
+            }
+            // Damage must stop this copy, instead of spreading.
+            unseal(row, sealed)?;
+            page.push((Bytes::copy_from_slice(row), Bytes::copy_from_slice(sealed)));
+        }
+        Ok(page)
+    }
+}
+
+impl fmt::Debug for View {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "revision {} of {:?}", self.summary.totals.rev, self.disk)
+    }
+}
+
+pub(super) fn stored_value(
+    rows: &impl ReadableTable<&'static [u8], &'static [u8]>,
+    key: &Key,
+) -> io::Result<Option<StateValue>> {
+    let row = key.row();
+    let sealed = rows.get(&row[..]).map_err(io_error)?;
+    sealed
+        .map(|sealed| unpack(&row, sealed.value()))
+        .transpose()
+}
+
+pub(super) fn pack(row: &[u8], rev: u64, value: &[u8]) -> Vec<u8> {
+    seal(row, [&rev.to_be_bytes(), value].concat())
+}
+
+fn unpack(row: &[u8], sealed: &[u8]) -> io::Result<StateValue> {
+    let parts = unseal(row, sealed)?.split_first_chunk();
+    let (rev, value) = parts.ok_or_else(|| damaged("a value has no revision"))?;
+
+    let value = Bytes::copy_from_slice(value);
+    Ok(StateValue::new(value, u64::from_be_bytes(*rev)))
+}
+
+fn key_of(row: &[u8]) -> io::Result<Key> {
+    Key::from_row(row).ok_or_else(|| damaged("a key is malformed"))
+}

@@ -1,0 +1,379 @@
+//! All stores of a node: which copies run, and who may ask them what.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt, io,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::future::join_all;
+use opus_apps::{PeerName, Permit, State};
+use opus_core::{NodeId, OverlayId};
+use opus_ipc::message::{Code, Fault, state::StateEntry};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
+
+use crate::{
+    app::{StoreApp, StoreId},
+    caller::{Caller, Callers, Queue},
+    command::{Change, Outcome, Settings, Write},
+    environment::{Environment, Lane, LinkError, blocking, lock},
+    exports::Exports,
+    host::Host,
+    keeper::{CopyState, Keeper},
+    key::Key,
+    storage::{Disk, View, is_damage},
+    transport::request,
+    wire::{self, Age, Answer, Ask, Call, Reply, Request, unavailable},
+};
+
+/// A founded group waits this long for its next entries, or for its spec.
+const FOUNDING_PAUSE_MAX: Duration = Duration::from_secs(120);
+/// Time to reach a new host, which may need a lookup and a circuit.
+const CONSENT_PATIENCE: Duration = Duration::from_secs(15);
+const CONSENT_RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// The stores of one node. Dropping it ends their tasks.
+pub struct Stores {
+    pub(crate) env: Arc<dyn Environment>,
+    pub(crate) callers: Callers,
+    apps: Mutex<BTreeMap<OverlayId, Arc<StoreApp>>>,
+    copies: Mutex<BTreeMap<StoreId, Keeper>>,
+    /// The groups that this node has founded and no spec names yet, with their last use.
+    founded: Mutex<BTreeMap<StoreId, Duration>>,
+    exports: Exports,
+    /// The calls of other nodes.
+    queue: Queue,
+}
+
+impl Stores {
+    pub fn new(env: Arc<dyn Environment>) -> Self {
+        Self {
+            callers: Callers::new(env.random()),
+            env,
+            apps: Mutex::default(),
+            copies: Mutex::default(),
+            founded: Mutex::default(),
+            exports: Exports::default(),
+            queue: Queue::default(),
+        }
+    }
+
+    /// Replaces the known applications, and starts and stops copies. Must be called regularly
+    /// while [`Self::running`] is not empty.
+    pub fn set_apps(&self, apps: BTreeMap<OverlayId, Arc<StoreApp>>) {
+        let (me, now) = (self.env.me(), self.env.now());
+        let wanted: BTreeMap<StoreId, &Arc<StoreApp>> = apps
+            .values()
+            .filter(|app| !app.spec.retired && app.table.has_member(me))
+            .map(|app| (app.id(), app))
+            .collect();
+
+        let mut founded = lock(&self.founded);
+        founded.retain(|store, used_at| {
+            !wanted.contains_key(store) && now.saturating_sub(*used_at) < FOUNDING_PAUSE_MAX
+        });
+
+        let mut copies = lock(&self.copies);
+        copies.retain(|_, keeper| !keeper.has_ended());
+        for (&store, &app) in &wanted {
+            let start = || Keeper::start(Arc::clone(&self.env), store, Some(Arc::clone(app)));
+            copies.entry(store).or_insert_with(start).set_app(app);
+        }
+        for (store, keeper) in copies.iter() {
+            if !wanted.contains_key(store) && !founded.contains_key(store) {
+                keeper.stop();
+            }
+        }
+        drop((founded, copies));
+
+        self.exports.expire(now);
+        self.callers.retain(|store| {
+            apps.get(&store.overlay)
+                .is_some_and(|app| app.id() == store)
+        });
+        *lock(&self.apps) = apps;
+    }
+
+    pub fn app(&self, overlay: OverlayId) -> Option<Arc<StoreApp>> {
+        lock(&self.apps).get(&overlay).cloned()
+    }
+
+    pub fn apps(&self) -> Vec<Arc<StoreApp>> {
+        lock(&self.apps).values().cloned().collect()
+    }
+
+    /// The stores whose files may be open.
+    pub fn running(&self) -> BTreeSet<StoreId> {
+        lock(&self.copies).keys().copied().collect()
+    }
+
+    /// Whether the spec of a copy that runs here names `peer`.
+    pub fn names(&self, peer: NodeId) -> bool {
+        let running = self
+            .running()
+            .into_iter()
+            .filter(|&store| self.host(store).is_ok());
+        let mut apps = running.filter_map(|store| self.app(store.overlay));
+        apps.any(|app| app.trusts(peer) || app.table.has_member(peer))
+    }
+
+    /// Why this node's copy has no data, if it should have some.
+    pub fn problem(&self, store: StoreId) -> Option<String> {
+        self.state_of(store).ok()?.borrow().problem()
+    }
+
+    /// Makes calls for a local program, whose right the node has checked.
+    pub fn caller(&self, app: Arc<StoreApp>, permit: Option<Permit>) -> Caller<'_> {
+        Caller::new(self, app, permit)
+    }
+
+    /// Answers a request of `peer`. Requests keep their order if they are first polled in it.
+    pub async fn serve(&self, peer: NodeId, request: Bytes) -> Bytes {
+        let decoded = wire::decode::<Request>(&request);
+        drop(request);
+
+        let reply = match decoded {
+            Ok((store, ask)) => self.answer(peer, store, ask).await,
+            Err(fault) => Err(fault),
+        };
+        wire::encode(&reply)
+    }
+
+    /// Asks `hosts` whether they would take a store. Errors: each refusal, with its host.
+    pub async fn check_hosts(
+        &self,
+        store: StoreId,
+        owner: [u8; 32],
+        bytes_max: u64,
+        hosts: &[NodeId],
+    ) -> Vec<(NodeId, Fault)> {
+        let ask = &Ask::Consent {
+            owner: NodeId(owner),
+            bytes_max,
+        };
+        let deadline = Instant::now() + CONSENT_PATIENCE;
+        let is_silence = |fault: &Fault| {
+            [LinkError::NotSent, LinkError::Lost]
+                .iter()
+                .any(|error| fault.msg == error.to_string())
+        };
+
+        let check = async |host: NodeId| loop {
+            let reply = if host == self.env.me() {
+                self.answer(host, store, ask.clone()).await
+            } else {
+                request(&*self.env, store, host, Lane::Urgent, ask).await
+            };
+
+            match reply {
+                Ok(Answer::Refused(fault)) => return Some((host, fault)),
+                Ok(_) => return None,
+                Err(fault) if is_silence(&fault) && Instant::now() < deadline => {
+                    sleep(CONSENT_RETRY_DELAY).await;
+                }
+                Err(fault) if is_silence(&fault) => return Some((host, unavailable(fault.msg))),
+                Err(fault) => return Some((host, Fault::new(Code::Unsupported, fault.msg))),
+            }
+        };
+        let refusals = join_all(hosts.iter().copied().map(check)).await;
+        refusals.into_iter().flatten().collect()
+    }
+
+    /// Founds the group of `table`, with this node as its only voter until a spec names the group.
+    pub async fn found(&self, overlay: OverlayId, table: &State) -> Result<(), Fault> {
+        let store = StoreId {
+            overlay,
+            group: table.group,
+        };
+        let exists = || Fault::new(Code::Exists, "this group is founded already");
+        if self.app(overlay).is_some_and(|app| app.id() == store) || self.state_of(store).is_ok() {
+            return Err(exists());
+        }
+
+        lock(&self.founded).insert(store, self.env.now());
+        let keeper = Keeper::start(Arc::clone(&self.env), store, None);
+        let mut state = keeper.state();
+        lock(&self.copies).insert(store, keeper);
+
+        state.wait_for(|state| !state.is_starting()).await.ok();
+        let settings = Settings {
+            hosts: vec![self.env.me()],
+            ..Settings::new(table, 0)
+        };
+        self.host(store)?.found(settings).await
+    }
+
+    /// Adds entries to a group that this node has founded, before its spec is deployed.
+    pub async fn load(&self, store: StoreId, entries: Vec<StateEntry>) -> Result<(), Fault> {
+        match lock(&self.founded).get_mut(&store) {
+            Some(used_at) => *used_at = self.env.now(),
+            None => {
+                return Err(Fault::new(
+                    Code::NotFound,
+                    "this node is founding no such group",
+                ));
+            }
+        }
+
+        let host = self.host(store)?;
+        let changes = entries.into_iter().map(|entry| {
+            let key = match &entry.bucket {
+                Some(bucket) => Key::in_bucket(Some(bucket), entry.key),
+                None => Key::secret(entry.key),
+            };
+            (key, Change::Set(entry.value))
+        });
+        let write = Write {
+            id: self.callers.next_id(host.index()),
+            conditions: Vec::new(),
+            changes: changes.collect(),
+        };
+        write.check()?;
+
+        match host.propose(write).await? {
+            Answer::Written(_, Outcome::Done { .. }) => Ok(()),
+            Answer::Written(_, Outcome::Refused(fault)) => Err(fault),
+            _ => Err(wire::unexpected()),
+        }
+    }
+
+    /// Makes one attempt at this node's copy, for a program at `origin`.
+    pub(crate) async fn attempt(&self, origin: NodeId, store: StoreId, call: Call) -> Reply {
+        match call {
+            Call::Position => {
+                let host = self.host(store)?;
+                host.await_fresh(Age::Within(None), 0).await?;
+                Ok(Answer::Index(host.index()))
+            }
+            Call::Write(write) => self.host(store)?.write(write).await,
+            Call::Read { query, age, after } => self.host(store)?.read(query, age, after).await,
+            Call::Survey => Ok(Answer::Survey(Box::new(
+                self.host(store)?.best_survey().await,
+            ))),
+            Call::Export {
+                cursor: Some(cursor),
+                ..
+            } => {
+                self.exports
+                    .resume(&*self.env, store.overlay, origin, cursor)
+                    .await
+            }
+            Call::Export { age, cursor: None } => {
+                let view = self.view_for_export(store, age).await?;
+                self.exports
+                    .begin(&*self.env, store.overlay, origin, view)
+                    .await
+            }
+        }
+    }
+
+    async fn answer(&self, peer: NodeId, store: StoreId, ask: Ask) -> Reply {
+        let member = || {
+            let host = self.host(store)?;
+            let stranger = || unavailable("its spec does not name the asking node yet");
+            host.knows(peer).then_some(host).ok_or_else(stranger)
+        };
+
+        match ask {
+            Ask::Raft(header, ask) => member()?.on_raft(peer, header, ask).await,
+            Ask::Hello => Ok(member()?.hello()),
+            Ask::ReadIndex => member()?.read_index().await.map(Answer::Index),
+            Ask::Survey => Ok(Answer::Survey(Box::new(member()?.survey().await))),
+            Ask::Propose(write) => {
+                let host = member()?;
+                write.check()?;
+                let _place = self.queue.enter(write.bytes())?;
+                host.propose(write).await
+            }
+            Ask::Call(permit, call) => {
+                self.authorize(peer, store, permit.as_ref(), &call)?;
+                call.check()?;
+                let _place = self.queue.enter(call.bytes())?;
+                self.attempt(peer, store, call).await
+            }
+            Ask::Consent { owner, bytes_max } => Ok(
+                match self.env.consent(store.overlay, owner.0, bytes_max).await {
+                    Ok(()) => Answer::Consent,
+                    Err(cause) => Answer::Refused(Fault::new(Code::Quota, cause)),
+                },
+            ),
+        }
+    }
+
+    fn authorize(
+        &self,
+        peer: NodeId,
+        store: StoreId,
+        permit: Option<&Permit>,
+        call: &Call,
+    ) -> Result<(), Fault> {
+        let app = self.app(store.overlay).ok_or_else(no_copy)?;
+        if app.trusts(peer) {
+            return Ok(());
+        }
+
+        let right = permit.map(|permit| app.right_by(&*self.env, peer, permit));
+        if right.transpose()? < Some(call.right()) {
+            let (node, right) = (PeerName(peer), call.right().name());
+            let message = format!("its spec does not let {node} {right} the store");
+            return Err(Fault::new(Code::Denied, message));
+        }
+        Ok(())
+    }
+
+    /// A host without data offers the file of a retired, replaced or outdated copy instead.
+    async fn view_for_export(&self, store: StoreId, age: Age) -> Result<View, Fault> {
+        let host = self.host(store);
+        let is_starting = self
+            .state_of(store)
+            .is_ok_and(|state| state.borrow().is_starting());
+
+        if age != Age::Local || is_starting || host.as_ref().is_ok_and(|host| host.has_data()) {
+            let host = host?;
+            host.await_fresh(age, 0).await?;
+            return host.disk().run(View::open).await.map_err(unavailable);
+        }
+
+        let env = Arc::clone(&self.env);
+        let spare = blocking(&*self.env, move || {
+            let mut failure = io::Error::other("it has no file with data");
+            for file in env.open_spares(store.overlay) {
+                // The file of a running copy is locked.
+                match Disk::open(Arc::clone(&env), file).and_then(|disk| View::open(&disk)) {
+                    Ok(view) if view.summary.totals.settings.is_some() => return Ok(view),
+                    Err(error) if is_damage(&error) => failure = error,
+                    Ok(_) | Err(_) => {}
+                }
+            }
+            Err(failure)
+        });
+        let spare = spare.await;
+        spare.map_err(|error| unavailable(format!("it has no readable copy: {error}")))
+    }
+
+    fn host(&self, store: StoreId) -> Result<Arc<Host>, Fault> {
+        self.state_of(store)?.borrow().host()
+    }
+
+    fn state_of(&self, store: StoreId) -> Result<watch::Receiver<CopyState>, Fault> {
+        lock(&self.copies)
+            .get(&store)
+            .map(Keeper::state)
+            .ok_or_else(no_copy)
+    }
+}
+
+impl fmt::Debug for Stores {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Stores").field(&self.running()).finish()
+    }
+}
+
+fn no_copy() -> Fault {
+    unavailable("it has no copy of this generation")
+}

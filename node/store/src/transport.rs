@@ -1,0 +1,378 @@
+//! Requests to other nodes, and Raft's messages among them.
+
+use std::{
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::{
+    FutureExt, Stream, StreamExt,
+    future::BoxFuture,
+    stream::{BoxStream, FuturesOrdered},
+};
+use openraft::{
+    AnyError, RaftNetworkFactory, RaftNetworkV2,
+    errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
+    network::RPCOption,
+    raft::{
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
+    },
+    type_config::alias::SnapshotOf,
+};
+use opus_core::NodeId;
+use opus_ipc::message::Fault;
+use tokio::time::timeout;
+
+use crate::{
+    app::StoreId,
+    environment::{Environment, Lane, LinkError, lock},
+    peers::{Peers, is_outdated},
+    raft::{CopyId, MemberNode, Types, Vote},
+    storage::{Disk, SnapshotRows, View},
+    wire::{self, Answer, Ask, Header, RaftAnswer, RaftAsk, Reply, Stamp, unavailable, unknown},
+};
+
+/// Appends or pages without a reply. A write then need not wait for the previous one's round trip.
+const PIPELINE_DEPTH: usize = 8;
+
+/// The link of one copy to the other members.
+pub(crate) struct Transport {
+    pub(crate) env: Arc<dyn Environment>,
+    pub(crate) store: StoreId,
+    pub(crate) disk: Arc<Disk>,
+    pub(crate) peers: Mutex<Peers>,
+    /// Whether a copy that loses its file can join again. One of two leaves no majority behind,
+    /// and needs no check either, because the other one has every entry.
+    pub(crate) can_rejoin: AtomicBool,
+    opened_with: Stamp,
+    is_outdated: AtomicBool,
+}
+
+/// openraft's factory of [`MemberLink`].
+pub(crate) struct Links(pub(crate) Arc<Transport>);
+
+#[derive(Clone)]
+pub(crate) struct MemberLink {
+    transport: Arc<Transport>,
+    copy: CopyId,
+    node: NodeId,
+    lane: Lane,
+}
+
+type Rpc<T> = Result<T, RPCError<Types>>;
+
+/// Sends a request now, and awaits its reply.
+pub(crate) fn request(
+    env: &dyn Environment,
+    store: StoreId,
+    peer: NodeId,
+    lane: Lane,
+    ask: &Ask,
+) -> BoxFuture<'static, Reply> {
+    // A broken link fails its requests sooner. These limits catch a peer that never replies.
+    let limit = Duration::from_secs(match lane {
+        Lane::Urgent => 3,
+        Lane::Calls => 10,
+        Lane::Log => 120,
+    });
+    let reply = timeout(limit, env.send(peer, lane, wire::encode(&(store, ask))));
+
+    Box::pin(async move {
+        match reply.await.unwrap_or(Err(LinkError::Lost)) {
+            Ok(reply) => wire::decode::<Reply>(&reply).map_err(unknown)?,
+            Err(error @ LinkError::Lost) => Err(unknown(error)),
+            Err(error @ (LinkError::NotSent | LinkError::Unsupported)) => Err(unavailable(error)),
+        }
+    })
+}
+
+impl Transport {
+    pub(crate) fn new(env: Arc<dyn Environment>, store: StoreId, disk: Arc<Disk>) -> Self {
+        let [low, high, ..] = env.random().to_le_bytes();
+        Self {
+            opened_with: Stamp(disk.syncs(), u16::from_le_bytes([low, high])),
+            env,
+            store,
+            disk,
+            peers: Mutex::default(),
+            can_rejoin: true.into(),
+            is_outdated: false.into(),
+        }
+    }
+
+    pub(crate) fn request(&self, peer: NodeId, lane: Lane, ask: &Ask) -> BoxFuture<'static, Reply> {
+        request(&*self.env, self.store, peer, lane, ask)
+    }
+
+    pub(crate) fn stamp(&self) -> Stamp {
+        Stamp(self.disk.syncs(), self.opened_with.1)
+    }
+
+    /// Whether a member has shown that this file is older than an earlier one of this copy.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.is_outdated.load(Ordering::Relaxed)
+    }
+
+    /// Checks the header of a Raft message. Errors: the reply to send instead.
+    pub(crate) fn admit(&self, node: NodeId, header: Header) -> Result<(), Box<Reply>> {
+        let Header(from, to, stamp, seen) = header;
+        let heard = self.hear(node, from, Some(stamp));
+        if to != self.disk.id() {
+            return Err(Box::new(Ok(Answer::Stranger(self.disk.id()))));
+        }
+
+        self.check_own(seen);
+        if self.is_outdated() {
+            return Err(Box::new(Err(unavailable("its file is outdated"))));
+        }
+        heard.map_err(|highest| Box::new(Ok(Answer::Outdated(highest))))
+    }
+
+    /// See [`Peers::hear`].
+    pub(crate) fn hear(
+        &self,
+        node: NodeId,
+        copy: CopyId,
+        stamp: Option<Stamp>,
+    ) -> Result<(), Stamp> {
+        let heard = lock(&self.peers).hear(self.env.now(), node, copy, stamp);
+        if self.can_rejoin.load(Ordering::Relaxed) {
+            heard
+        } else {
+            Ok(())
+        }
+    }
+
+    fn check_own(&self, seen: Option<Stamp>) {
+        if self.can_rejoin.load(Ordering::Relaxed)
+            && seen.is_some_and(|seen| is_outdated(self.opened_with, seen))
+        {
+            self.is_outdated.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Links {
+    fn to(&self, copy: CopyId, node: MemberNode, lane: Lane) -> MemberLink {
+        MemberLink {
+            transport: Arc::clone(&self.0),
+            copy,
+            node: node.0,
+            lane,
+        }
+    }
+}
+
+impl RaftNetworkFactory<Types> for Links {
+    type Network = MemberLink;
+
+    async fn new_client(&mut self, copy: CopyId, node: &MemberNode) -> MemberLink {
+        self.to(copy, *node, Lane::Log)
+    }
+
+    async fn new_heartbeat_client(&mut self, copy: CopyId, node: &MemberNode) -> MemberLink {
+        self.to(copy, *node, Lane::Urgent)
+    }
+}
+
+impl MemberLink {
+    fn send(&self, lane: Lane, ask: RaftAsk) -> BoxFuture<'static, Rpc<RaftAnswer>> {
+        let Self {
+            transport,
+            copy,
+            node,
+            ..
+        } = self.clone();
+        let seen = lock(&transport.peers).stamp(node, copy);
+        let header = Header(transport.disk.id(), copy, transport.stamp(), seen);
+        let reply = transport.request(node, lane, &Ask::Raft(header, ask));
+
+        Box::pin(async move {
+            let answer = reply.await.map_err(unreachable)?;
+            if let Answer::Raft(stamp, answer) = answer {
+                let heard = transport.hear(node, copy, Some(stamp));
+                return heard.map(|()| answer).map_err(|_| misfit());
+            }
+
+            if let Answer::Stranger(other) = answer {
+                transport.hear(node, other, None).ok();
+            } else if let Answer::Outdated(seen) = answer {
+                transport.check_own(Some(seen));
+            }
+            Err(misfit())
+        })
+    }
+
+    fn append(
+        &self,
+        rpc: AppendEntriesRequest<Types>,
+    ) -> BoxFuture<'static, Rpc<AppendResult<Types>>> {
+        let (previous, last) = (rpc.prev_log_id, rpc.last_log_id());
+        let ask = RaftAsk::Append(
+            rpc.vote.into(),
+            previous.map(Into::into),
+            rpc.entries.into_iter().map(Into::into).collect(),
+            rpc.leader_commit.map(Into::into),
+        );
+
+        // openraft asserts that a reply names an entry of its request.
+        let result = move |answer| match answer {
+            RaftAnswer::Appended(matched) if matched == last.map(Into::into) => Ok(Ok(last)),
+            RaftAnswer::Conflict(_) => {
+                let log_id = previous.ok_or_else(misfit)?;
+                Ok(Err(AppendError::Conflict { log_id, hint: None }))
+            }
+            RaftAnswer::Vote(vote) if Vote::from(vote) > rpc.vote => {
+                Ok(Err(AppendError::HigherVote(vote.into())))
+            }
+            RaftAnswer::Appended(_)
+            | RaftAnswer::Vote(_)
+            | RaftAnswer::Ballot { .. }
+            | RaftAnswer::HandedOver => Err(misfit()),
+        };
+        let answer = self.send(self.lane, ask);
+        answer.map(move |answer| result(answer?)).boxed()
+    }
+
+    async fn ballot(&self, rpc: VoteRequest<Types>, is_trial: bool) -> Rpc<VoteResponse<Types>> {
+        let ask = RaftAsk::Vote {
+            is_trial,
+            vote: rpc.vote.into(),
+            last: rpc.last_log_id.map(Into::into),
+            handed_over_by: rpc.leadership_transfer_from.map(Into::into),
+        };
+
+        let RaftAnswer::Ballot {
+            vote,
+            is_granted,
+            last,
+        } = self.send(Lane::Urgent, ask).await?
+        else {
+            return Err(misfit());
+        };
+        Ok(VoteResponse::new(
+            Vote::from(vote),
+            last.map(Into::into),
+            is_granted,
+        ))
+    }
+
+    /// Sends all pages of `view`. Returns the member's vote.
+    async fn send_pages(&self, vote: Vote, view: Arc<View>) -> Rpc<Vote> {
+        let transfer = self.transport.env.random();
+        let mut replies = FuturesOrdered::new();
+        let mut after: Option<Bytes> = None;
+        let mut their_vote = vote;
+
+        for number in 0.. {
+            let source = Arc::clone(&view);
+            let page = view.disk.run(move |_| source.page(after.as_deref()));
+            let rows = page
+                .await
+                .map_err(|error| unreachable(unavailable(error)))?;
+            after = rows.last().map(|(row, _)| row.clone());
+
+            let is_last = after.is_none();
+            let page = RaftAsk::Page {
+                vote: vote.into(),
+                transfer,
+                number,
+                rows,
+                summary: is_last.then(|| Box::new(view.summary.clone())),
+            };
+            replies.push_back(self.send(Lane::Log, page));
+
+            while is_last || replies.len() == PIPELINE_DEPTH {
+                match replies.next().await.transpose()? {
+                    Some(RaftAnswer::Vote(vote)) => their_vote = vote.into(),
+                    Some(_) => return Err(misfit()),
+                    None => break,
+                }
+            }
+            if is_last || their_vote > vote {
+                break;
+            }
+        }
+        Ok(their_vote)
+    }
+}
+
+impl RaftNetworkV2<Types> for MemberLink {
+    type SnapshotData = SnapshotRows;
+
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<Types>,
+        _: RPCOption,
+    ) -> Rpc<AppendResult<Types>> {
+        self.append(rpc).await
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        _: RPCOption,
+    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<AppendResult<Types>>>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+    {
+        let replies = input.map(|rpc| self.append(rpc)).buffered(PIPELINE_DEPTH);
+        futures::future::ok(replies.boxed()).boxed()
+    }
+
+    async fn vote(&mut self, rpc: VoteRequest<Types>, _: RPCOption) -> Rpc<VoteResponse<Types>> {
+        self.ballot(rpc, false).await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Rpc<VoteResponse<Types>> {
+        self.ballot(rpc, true).await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: SnapshotOf<Types, SnapshotRows>,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let SnapshotRows::View(view) = snapshot.snapshot else {
+            return Err(misfit().into());
+        };
+
+        tokio::select! {
+            biased;
+            closed = cancel => Err(closed.into()),
+            vote = self.send_pages(vote, view) => Ok(SnapshotResponse::new(vote?)),
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        rpc: TransferLeaderRequest<Types>,
+        _: RPCOption,
+    ) -> Rpc<TransferLeaderResponse<Types>> {
+        let ask = RaftAsk::HandOver {
+            vote: (*rpc.from_leader()).into(),
+            to: *rpc.to_node_id(),
+            last: rpc.last_log_id().copied().map(Into::into),
+        };
+        self.send(Lane::Urgent, ask).await.map(|_| Ok(()))
+    }
+}
+
+fn unreachable(fault: Fault) -> RPCError<Types> {
+    RPCError::Unreachable(Unreachable::new(&AnyError::error(fault.msg)))
+}
+
+fn misfit() -> RPCError<Types> {
+    unreachable(wire::unexpected())
+}

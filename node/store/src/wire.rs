@@ -1,0 +1,339 @@
+//! The messages of `/opus/state/1`: one CBOR request, and one reply.
+//!
+//! Frequent variants have short names, and Raft's messages are arrays, because an idle group sends
+//! nothing else.
+
+use bytes::Bytes;
+use opus_apps::{Permit, StateRight};
+use opus_core::{
+    NodeId,
+    codec::{self, Limits},
+};
+use opus_ipc::message::{
+    Code, Fault,
+    state::{CALL_KEYS_MAX, StateKeys, StatePage, StateValues},
+};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::{
+    app::StoreId,
+    command::{Outcome, Totals, Write},
+    key::{Key, check_size},
+    raft::{CopyId, EntryForm, LogIdForm, VoteForm},
+    storage::{Row, Summary},
+};
+
+/// Maximum size of a message: the largest call, with the names of its buckets.
+pub const MESSAGE_BYTES_MAX: usize = 640 << 10;
+
+const LIMITS: Limits = Limits {
+    bytes: MESSAGE_BYTES_MAX,
+    depth: 12,
+    items: 1 << 14,
+    text_keys: true,
+};
+
+/// The store, and what is asked of it.
+pub(crate) type Request = (StoreId, Ask);
+
+/// After `deadline`, a write may take effect. After any other code, it has none.
+pub(crate) type Reply = Result<Answer, Fault>;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Ask {
+    /// From member to member.
+    #[serde(rename = "r")]
+    Raft(Header, RaftAsk),
+    #[serde(rename = "h")]
+    Hello,
+    /// From a member to its leader.
+    #[serde(rename = "w")]
+    Propose(Write),
+    #[serde(rename = "i")]
+    ReadIndex,
+    Survey,
+    /// From any node to a host.
+    #[serde(rename = "c")]
+    Call(Option<Permit>, Call),
+    /// Whether the node would become a host.
+    Consent {
+        owner: NodeId,
+        bytes_max: u64,
+    },
+}
+
+/// The sender's copy, the recipient's, the sender's stamp, and the highest seen of the recipient.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Header(
+    pub(crate) CopyId,
+    pub(crate) CopyId,
+    pub(crate) Stamp,
+    pub(crate) Option<Stamp>,
+);
+
+/// The syncs of a file, and a number drawn when it was opened. See [`crate::peers`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Stamp(pub(crate) u64, pub(crate) u16);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum RaftAsk {
+    /// The vote, the previous entry, the entries, and the last committed one.
+    #[serde(rename = "a")]
+    Append(
+        VoteForm,
+        Option<LogIdForm>,
+        Vec<EntryForm>,
+        Option<LogIdForm>,
+    ),
+    Vote {
+        is_trial: bool,
+        vote: VoteForm,
+        last: Option<LogIdForm>,
+        handed_over_by: Option<VoteForm>,
+    },
+    HandOver {
+        vote: VoteForm,
+        to: CopyId,
+        last: Option<LogIdForm>,
+    },
+    /// A page of a snapshot. The last one has the summary.
+    Page {
+        vote: VoteForm,
+        transfer: u64,
+        number: u64,
+        rows: Vec<Row>,
+        summary: Option<Box<Summary>>,
+    },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Call {
+    /// The index that the host has applied.
+    Position,
+    Write(Write),
+    /// `after`: an index that the result must include.
+    Read {
+        query: Query,
+        age: Age,
+        after: u64,
+    },
+    Survey,
+    /// Without a cursor, begins an export.
+    Export {
+        age: Age,
+        cursor: Option<Cursor>,
+    },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Query {
+    Values(Vec<Key>),
+    Keys { prefix: Key, after: Option<Key> },
+    Secrets,
+}
+
+/// How old a read may be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Age {
+    /// At most this many milliseconds. `None`: any, at a voter.
+    Within(Option<u64>),
+    /// Whatever this copy has.
+    Local,
+}
+
+/// The position in an export.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Cursor {
+    pub(crate) host: NodeId,
+    pub(crate) export: u64,
+    pub(crate) after: Bytes,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Answer {
+    #[serde(rename = "r")]
+    Raft(Stamp, RaftAnswer),
+    /// The recipient has another copy than the header names.
+    Stranger(CopyId),
+    /// The sender has had this higher stamp before.
+    Outdated(Stamp),
+    #[serde(rename = "h")]
+    Hello(CopyId, u64, bool),
+    #[serde(rename = "i")]
+    Index(u64),
+    #[serde(rename = "w")]
+    Written(u64, Outcome),
+    Values(StateValues),
+    Keys(StateKeys),
+    Secrets(Vec<(String, Bytes)>),
+    Survey(Box<Survey>),
+    Page(StatePage),
+    /// No other host would answer differently.
+    Refused(Fault),
+    Consent,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum RaftAnswer {
+    #[serde(rename = "a")]
+    Appended(Option<LogIdForm>),
+    Conflict(LogIdForm),
+    /// The recipient's vote: higher than that of an append, or after a page.
+    Vote(VoteForm),
+    Ballot {
+        vote: VoteForm,
+        is_granted: bool,
+        last: Option<LogIdForm>,
+    },
+    HandedOver,
+}
+
+/// A group as one member sees it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Survey {
+    pub(crate) totals: Totals,
+    /// Whether a majority has confirmed that exactly the hosts of the settings are members.
+    pub(crate) is_settled: bool,
+    pub(crate) members: Vec<SurveyedMember>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SurveyedMember {
+    pub(crate) node: NodeId,
+    /// The role and the applied index, or why the node is down.
+    pub(crate) state: Result<(Role, u64), String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Role {
+    Leader,
+    Follower,
+    Joining,
+}
+
+impl Call {
+    /// The right that a permit needs for this.
+    pub(crate) fn right(&self) -> StateRight {
+        let has_secret = match self {
+            Self::Position | Self::Survey => false,
+            Self::Write(write) => write.keys().any(Key::is_secret),
+            Self::Read { query, .. } => match query {
+                Query::Values(keys) => keys.iter().any(Key::is_secret),
+                Query::Keys { prefix, .. } => prefix.is_secret(),
+                Query::Secrets => true,
+            },
+            Self::Export { .. } => true,
+        };
+
+        if has_secret {
+            StateRight::Own
+        } else if matches!(self, Self::Write(_)) {
+            StateRight::Write
+        } else {
+            StateRight::Read
+        }
+    }
+
+    /// Errors: `too_large`.
+    pub(crate) fn check(&self) -> Result<(), Fault> {
+        match self {
+            Self::Write(write) => write.check(),
+            Self::Read { query, .. } => match query {
+                Query::Values(keys) => {
+                    check_size("the keys of a call", keys.len(), CALL_KEYS_MAX)?;
+                    keys.iter().try_for_each(Key::check)
+                }
+                Query::Keys { prefix, after } => {
+                    after.iter().chain([prefix]).try_for_each(Key::check)
+                }
+                Query::Secrets => Ok(()),
+            },
+            Self::Position | Self::Survey | Self::Export { .. } => Ok(()),
+        }
+    }
+
+    /// The size of a write's keys and values.
+    pub(crate) fn bytes(&self) -> usize {
+        if let Self::Write(write) = self {
+            write.bytes()
+        } else {
+            0
+        }
+    }
+}
+
+pub(crate) fn encode(message: &impl Serialize) -> Bytes {
+    codec::encode(message).into()
+}
+
+/// Errors: `bad_request`.
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Fault> {
+    codec::decode(bytes, LIMITS).map_err(|error| Fault::new(Code::BadRequest, error.to_string()))
+}
+
+pub(crate) fn unavailable(cause: impl std::fmt::Display) -> Fault {
+    Fault::new(Code::Unavailable, cause.to_string())
+}
+
+/// The fault of an attempt that may have taken effect.
+pub(crate) fn unknown(cause: impl std::fmt::Display) -> Fault {
+    Fault::new(Code::Deadline, cause.to_string())
+}
+
+pub(crate) fn unexpected() -> Fault {
+    unknown("its reply does not fit the request")
+}
+
+#[cfg(test)]
+mod tests {
+    use opus_core::OverlayId;
+    use opus_ipc::message::state::{BUCKET_BYTES_MAX, KEY_BYTES_MAX};
+
+    use super::*;
+    use crate::command::Change;
+
+    #[test]
+    fn largest_call_fits_a_message() {
+        let bucket = "b".repeat(BUCKET_BYTES_MAX);
+        let key = Key::in_bucket(Some(&bucket), "k".repeat(KEY_BYTES_MAX));
+        let value = Change::Set(vec![0; 3 << 10].into());
+        let call = Call::Write(Write {
+            conditions: vec![(key.clone(), u64::MAX); CALL_KEYS_MAX],
+            changes: vec![(key, value); CALL_KEYS_MAX],
+            ..Write::default()
+        });
+        assert_eq!((call.check(), call.bytes()), (Ok(()), 512 << 10));
+
+        let store = StoreId {
+            overlay: OverlayId(u64::MAX),
+            group: u64::MAX,
+        };
+        decode::<Request>(&encode(&(store, Ask::Call(None, call)))).unwrap();
+    }
+
+    #[test]
+    fn any_call_that_names_a_secret_needs_the_owner() {
+        let secret = || Key::secret("token".to_owned());
+        let read = |query| Call::Read {
+            query,
+            age: Age::Local,
+            after: 0,
+        };
+        let calls = [
+            read(Query::Secrets),
+            read(Query::Values(vec![secret()])),
+            read(Query::Keys {
+                prefix: secret(),
+                after: None,
+            }),
+            Call::Write(Write {
+                conditions: vec![(secret(), 1)],
+                ..Write::default()
+            }),
+        ];
+
+        for call in calls {
+            assert_eq!(call.right(), StateRight::Own, "{call:?}");
+        }
+    }
+}

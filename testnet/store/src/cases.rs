@@ -1,0 +1,237 @@
+//! The promises of a store, one fault at a time, and the drawn faults.
+
+use std::time::Duration;
+
+use opus_ipc::message::{
+    Code,
+    state::{StateCommit, StateGet, StateList, StateOp},
+};
+use tokio::time::sleep;
+
+use crate::{
+    World,
+    drawn::{Failure, run_seed},
+    run,
+    world::peer,
+};
+
+const HOSTS: [u32; 3] = [1, 2, 3];
+const QUOTA: u64 = 64 << 20;
+const MINUTE: Duration = Duration::from_secs(60);
+
+fn check_seeds(seeds: impl Iterator<Item = u64>) {
+    for seed in seeds {
+        match run_seed(seed, 0) {
+            Ok(calls) => assert!(calls >= 20, "seed {seed}: only {calls} calls"),
+            Err(Failure::NotLinearizable(events)) => panic!("seed {seed}: wrong history\n{events}"),
+            Err(Failure::NoRecovery(events)) => panic!("seed {seed}: no recovery\n{events}"),
+        }
+    }
+}
+
+async fn follower(world: &World) -> u32 {
+    let leader = world.leader().await.unwrap();
+    HOSTS.into_iter().find(|&host| host != leader).unwrap()
+}
+
+async fn set_many(world: &World, keys: std::ops::Range<u32>, bytes: usize) {
+    let set = |number| StateOp::Set {
+        key: format!("{number:05}"),
+        value: vec![b'x'; bytes].into(),
+    };
+    let params = StateCommit::new("", keys.map(set).collect());
+    world
+        .call(0, async |caller| caller.commit(params).await)
+        .await
+        .unwrap();
+}
+
+async fn local_value(world: &World, node: u32, key: &str) -> Option<bytes::Bytes> {
+    let mut params = StateGet::new("", vec![key.to_owned()]);
+    params.local = true;
+    let values = world
+        .call(node, async |caller| caller.get(params).await)
+        .await;
+    Some(values.ok()?.values.pop()??.value)
+}
+
+#[test]
+#[ignore = "slow: ten seeds of drawn faults"]
+fn drawn_faults_leave_linearizable_histories() {
+    check_seeds(0..10);
+}
+
+/// `OPUS_SEED` names the first.
+#[test]
+#[ignore = "long: 500 seeds of drawn faults"]
+fn five_hundred_seeds_leave_linearizable_histories() {
+    let first = std::env::var("OPUS_SEED").map_or(1_000, |seed| seed.parse().unwrap());
+    check_seeds((first..first + 500).inspect(|seed| println!("seed {seed}")));
+}
+
+#[test]
+fn checker_finds_planted_stale_reads() {
+    let result = run_seed(1, 2_000);
+    assert!(
+        matches!(result, Err(Failure::NotLinearizable(_))),
+        "{result:?}"
+    );
+}
+
+#[test]
+fn calls_take_the_fewest_round_trips() {
+    run(1, 4, async |world| {
+        world.set_links(Duration::from_millis(20), 0);
+        world.create(&HOSTS, Some(0), QUOTA).await;
+        let (leader, follower) = (world.leader().await.unwrap(), follower(&world).await);
+
+        for (node, trips) in [(leader, 1), (follower, 2)] {
+            let limit = 10 * trips * Duration::from_millis(48);
+            let begun_at = world.elapsed();
+            for _ in 0..10 {
+                world.add(node, "n", 1).await.unwrap();
+            }
+            let written_at = world.elapsed();
+            for _ in 0..10 {
+                world.get(node, "n").await.unwrap();
+            }
+
+            let times = [written_at - begun_at, world.elapsed() - written_at];
+            assert!(
+                times.iter().all(|time| *time < limit),
+                "{times:?} for {trips} trips"
+            );
+        }
+    });
+}
+
+#[test]
+fn writes_resume_within_three_seconds_of_losing_the_leader() {
+    let pause = |seed| {
+        run(seed, 4, async |world| {
+            world.set_links(Duration::from_millis(20), 0);
+            world.create(&HOSTS, Some(0), QUOTA).await;
+            let (leader, follower) = (world.leader().await.unwrap(), follower(&world).await);
+            world.add(follower, "n", 1).await.unwrap();
+
+            world.isolate(leader);
+            let lost_at = world.elapsed();
+            assert_eq!(world.add(follower, "n", 1).await, Ok(2), "seed {seed}");
+            world.elapsed() - lost_at
+        })
+    };
+
+    let mut pauses: Vec<Duration> = (0..5).map(pause).collect();
+    pauses.sort();
+    assert!(pauses[2] < Duration::from_secs(3), "{pauses:?}");
+}
+
+#[test]
+fn lone_host_reads_until_the_staleness_and_writes_nothing() {
+    run(1, 4, async |world| {
+        world.create(&HOSTS, Some(10_000), QUOTA).await;
+        world.add(1, "n", 1).await.unwrap();
+        assert!(world.get(1, "n").await.unwrap().is_some());
+
+        world.crash(2);
+        world.crash(3);
+        sleep(Duration::from_secs(4)).await;
+        assert!(world.get(1, "n").await.unwrap().is_some());
+        assert_eq!(
+            world.add(1, "n", 1).await.unwrap_err().code,
+            Code::Unavailable
+        );
+
+        sleep(Duration::from_secs(2)).await;
+        assert_eq!(world.get(1, "n").await.unwrap_err().code, Code::Unavailable);
+        assert_eq!(local_value(&world, 1, "n").await.unwrap(), "1");
+
+        world.start(2);
+        sleep(Duration::from_secs(8)).await;
+        assert_eq!(world.add(1, "n", 1).await, Ok(2));
+    });
+}
+
+#[test]
+fn host_whose_disk_is_rolled_back_rejoins_as_a_new_copy() {
+    run(1, 4, async |world| {
+        world.create(&HOSTS, Some(0), QUOTA).await;
+        let host = follower(&world).await;
+        let earlier = world.file(host);
+        for _ in 0..5 {
+            world.add(0, "n", 1).await.unwrap();
+        }
+
+        world.replace_file(host, earlier);
+        world.start(host);
+        sleep(Duration::from_secs(5)).await;
+        assert!(world.settle(MINUTE).await, "{world:?}");
+
+        assert!(format!("{world:?}").contains("older than"), "{world:?}");
+        assert_eq!(local_value(&world, host, "n").await.unwrap(), "5");
+    });
+}
+
+#[test]
+fn store_with_a_compacted_log_moves_to_other_hosts() {
+    run(1, 6, async |world| {
+        world.create(&HOSTS, Some(0), 2 << 20).await;
+        for round in 0..12 {
+            set_many(&world, round % 4 * 100..(round % 4 + 1) * 100, 2_000).await;
+            sleep(Duration::from_millis(300)).await;
+        }
+
+        world.move_to(&[4, 5]);
+        assert_eq!(world.add(0, "n", 1).await, Ok(1));
+        assert!(world.settle(MINUTE).await, "{world:?}");
+
+        HOSTS.into_iter().for_each(|host| world.crash(host));
+        assert_eq!(world.add(4, "n", 1).await, Ok(2));
+        assert_eq!(local_value(&world, 5, "00399").await.unwrap().len(), 2_000);
+    });
+}
+
+#[test]
+fn pages_of_a_list_and_of_an_export_are_complete() {
+    run(1, 4, async |world| {
+        world.create(&HOSTS, Some(0), QUOTA).await;
+        for first in (0..1_100).step_by(100) {
+            set_many(&world, first..first + 100, 1).await;
+        }
+        let secret = Some("swordfish".into());
+        world
+            .call(0, async |caller| {
+                caller.set_secret("token".into(), secret).await
+            })
+            .await
+            .unwrap();
+
+        let mut params = StateList::new("");
+        for expected in [(1_000, true), (100, false)] {
+            let page = world.call(0, async |caller| caller.list(params.clone()).await);
+            let page = page.await.unwrap();
+            assert_eq!((page.keys.len(), page.more), expected);
+            params.after = page.keys.last().cloned();
+        }
+
+        let (mut entries, mut cursor) = (Vec::new(), None);
+        loop {
+            let page = world.call(0, async |caller| {
+                caller.export(Some(peer(1).0), cursor).await
+            });
+            let page = page.await.unwrap();
+            entries.extend(page.entries);
+            cursor = page.next;
+            if cursor.is_none() {
+                break;
+            }
+            // The export keeps its revision.
+            world.add(0, "later", 1).await.unwrap();
+        }
+        assert_eq!(entries.len(), 1_101);
+        assert_eq!(
+            (&entries[0].bucket, &entries[0].value[..]),
+            (&None, &b"swordfish"[..])
+        );
+    });
+}

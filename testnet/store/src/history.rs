@@ -1,0 +1,104 @@
+//! The calls of all clients, and the model by which `porcupine-rs` judges them.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Mutex,
+        atomic::{AtomicI64, Ordering},
+    },
+};
+
+use porcupine_rs::{Model, Operation, check_operations};
+
+use crate::world::lock;
+
+/// A call on one number, which starts at 0. A result is `None` if it is unknown.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Call {
+    Get {
+        seen: i64,
+    },
+    Add {
+        amount: i64,
+        sum: Option<i64>,
+    },
+    /// A write on the condition that the key still has the revision at which it was `old`.
+    Swap {
+        old: i64,
+        new: i64,
+        has_won: Option<bool>,
+    },
+}
+
+#[derive(Default)]
+pub(crate) struct History {
+    /// A paused clock gives many events the same time, so they are counted instead.
+    events: AtomicI64,
+    keys: Mutex<BTreeMap<String, Vec<Operation<Number>>>>,
+}
+
+/// Its values only rise, so a value stands for its revision.
+#[derive(Clone, Debug)]
+struct Number;
+
+impl History {
+    /// The time of an event.
+    pub(crate) fn now(&self) -> i64 {
+        self.events.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Records a call that ends now. One with an unknown result may take effect at any later time.
+    pub(crate) fn record(&self, key: &str, begun_at: i64, call: Call) {
+        let is_open = matches!(
+            call,
+            Call::Add { sum: None, .. } | Call::Swap { has_won: None, .. }
+        );
+        let operation = Operation {
+            client_id: None,
+            call_time: begun_at,
+            return_time: if is_open { i64::MAX } else { self.now() },
+            op: call,
+            metadata: None,
+        };
+        lock(&self.keys)
+            .entry(key.to_owned())
+            .or_default()
+            .push(operation);
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        lock(&self.keys).values().map(Vec::len).sum()
+    }
+
+    pub(crate) fn is_linearizable(&self) -> bool {
+        lock(&self.keys)
+            .values()
+            .all(|operations| check_operations(operations))
+    }
+}
+
+impl Model for Number {
+    type State = i64;
+    type Op = Call;
+    type Metadata = ();
+
+    fn init() -> i64 {
+        0
+    }
+
+    fn step(&value: &i64, call: &Call) -> (bool, i64) {
+        match *call {
+            Call::Get { seen } => (seen == value, value),
+            Call::Add { amount, sum } => {
+                (sum.is_none_or(|sum| sum == value + amount), value + amount)
+            }
+            Call::Swap { old, new, has_won } => {
+                let wins = old == value;
+                (
+                    has_won.is_none_or(|has_won| has_won == wins),
+                    if wins { new } else { value },
+                )
+            }
+        }
+    }
+}

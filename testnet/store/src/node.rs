@@ -1,0 +1,130 @@
+//! The environment of one run of a node.
+
+use std::{
+    io,
+    sync::{Arc, Mutex, Weak},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use opus_core::{NodeId, OverlayId};
+use opus_store::{Environment, Lane, LinkError, StoreFile, StoreId};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    disk::{MemoryFile, OpenFile, Supply},
+    world::{Files, World, lock},
+};
+
+pub(crate) struct NodeRun {
+    pub(crate) index: u32,
+    pub(crate) world: Weak<World>,
+    pub(crate) files: Arc<Mutex<Files>>,
+    pub(crate) supply: Arc<Supply>,
+    pub(crate) started_at: Instant,
+}
+
+impl NodeRun {
+    fn open(&self, file: &Arc<Mutex<MemoryFile>>) -> StoreFile {
+        StoreFile {
+            birth: Some(lock(file).birth),
+            backend: Box::new(OpenFile {
+                file: Arc::clone(file),
+                supply: Arc::clone(&self.supply),
+            }),
+        }
+    }
+
+    fn powered_world(&self) -> io::Result<Arc<World>> {
+        let world = self
+            .world
+            .upgrade()
+            .filter(|_| !self.supply.is_off.is_cancelled());
+        world.ok_or_else(|| io::Error::other("the power is off"))
+    }
+}
+
+impl Environment for NodeRun {
+    fn me(&self) -> NodeId {
+        NodeId::from_index(self.index)
+    }
+
+    fn network(&self) -> &'static str {
+        "main"
+    }
+
+    fn now(&self) -> Duration {
+        self.started_at.elapsed()
+    }
+
+    fn unix_s(&self) -> u64 {
+        0
+    }
+
+    fn random(&self) -> u64 {
+        self.world
+            .upgrade()
+            .map_or(0, |world| world.draw(0..u64::MAX))
+    }
+
+    fn send(
+        &self,
+        peer: NodeId,
+        lane: Lane,
+        request: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
+        match self.powered_world() {
+            Ok(world) => world.deliver(self.index, peer, lane, request),
+            Err(_) => Box::pin(async { Err(LinkError::NotSent) }),
+        }
+    }
+
+    /// The job runs a moment later, so that messages and other jobs may overtake it.
+    fn run_blocking(&self, job: Box<dyn FnOnce() + Send>) {
+        let delay = Duration::from_millis(self.random() % 2);
+        tokio::spawn(async move {
+            if !delay.is_zero() {
+                sleep(delay).await;
+            }
+            job();
+        });
+    }
+
+    fn consent(&self, _: OverlayId, _: [u8; 32], _: u64) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn has_file(&self, store: StoreId) -> bool {
+        lock(&self.files).copies.contains_key(&store)
+    }
+
+    fn open_file(&self, store: StoreId) -> io::Result<StoreFile> {
+        self.powered_world()?;
+        let new = || Arc::new(Mutex::new(MemoryFile::new(self.random())));
+        Ok(self.open(lock(&self.files).copies.entry(store).or_insert_with(new)))
+    }
+
+    fn set_aside(&self, store: StoreId) -> io::Result<()> {
+        self.powered_world()?;
+        let files = &mut *lock(&self.files);
+        files.spares.extend(files.copies.remove(&store));
+        Ok(())
+    }
+
+    fn open_spares(&self, _: OverlayId) -> Vec<StoreFile> {
+        let files = lock(&self.files);
+        files
+            .spares
+            .iter()
+            .rev()
+            .map(|file| self.open(file))
+            .collect()
+    }
+
+    fn warn(&self, message: String) {
+        if let Ok(world) = self.powered_world() {
+            world.note(format!("node {}: {message}", self.index));
+        }
+    }
+}
