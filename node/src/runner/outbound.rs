@@ -94,8 +94,8 @@ impl Outbound {
         let server = Server::new(host, port.unwrap_or(HTTPS_PORT));
         let (dialler, ended) = (Arc::clone(&self.dialler), self.ended.clone());
         opus_transport::task::spawn(async move {
-            let served = dialler.serve(&server, reply).boxed();
-            ended.run_until_cancelled(served).await;
+            let work = dialler.serve(&server, reply).boxed();
+            ended.run_until_cancelled(work).await;
         });
     }
 }
