@@ -64,6 +64,15 @@ async fn components_page_runs_as_written() {
 }
 
 #[tokio::test]
+#[ignore = "long: installs a toolchain, for a release build; needs curl, npm, opus-apphost"]
+async fn guestbook_page_runs_as_written() {
+    let bench = Bench::new();
+    require_built("opus-apphost");
+    require(&bench, &format!("curl --version && {HAS_NODE_JS}")).await;
+    run_page(&bench, include_str!("../../../docs/guides/guestbook.md")).await;
+}
+
+#[tokio::test]
 #[ignore = "needs namespaces, ffmpeg, curl, pip"]
 async fn readme_runs_as_written() {
     let bench = Bench::new();
