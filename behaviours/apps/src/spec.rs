@@ -244,6 +244,10 @@ impl Spec {
         } else if self.content.is_some() && next.content.is_none() {
             let problem = "is missing; update with `opus-node deploy`, or retire the service first";
             return Err(SpecError::field("[content]", problem));
+        } else if self.state.is_some() && next.state.is_none() && next.has_no_holder() {
+            // Otherwise the table may go, because the hosts remember it.
+            let problem = "is missing, and so are the hosts; deploy with a current opus-node";
+            return Err(SpecError::field("[state]", problem));
         } else if self.is_signed() != next.is_signed() {
             let problem = "cannot change after the first version; deploy under another name";
             return Err(SpecError::field("delivery.signed", problem));
@@ -333,6 +337,11 @@ impl Spec {
         self.sla.check()?;
         self.check_access()?;
         self.check_sender_copies()
+    }
+
+    fn has_no_holder(&self) -> bool {
+        let content = self.content.as_ref();
+        self.requires(PermitRole::Serve) && content.is_some_and(|content| content.hosts.is_empty())
     }
 
     fn check_access(&self) -> Result<(), SpecError> {

@@ -144,17 +144,22 @@ impl Stores {
         wire::encode(&reply)
     }
 
-    /// Asks `hosts` whether they would take a store. Errors: each refusal, with its host.
+    /// Asks other nodes whether they would host a store. Returns each refusal, with its host.
     pub async fn check_hosts(
         &self,
-        store: StoreId,
+        overlay: OverlayId,
         owner: [u8; 32],
-        bytes_max: u64,
+        table: &State,
         hosts: &[NodeId],
     ) -> Vec<(NodeId, Fault)> {
+        let store = StoreId {
+            overlay,
+            group: table.group,
+        };
         let ask = &Ask::Consent {
             owner: NodeId(owner),
-            bytes_max,
+            generation: table.generation,
+            bytes_max: table.bytes_max,
         };
         let deadline = Instant::now() + CONSENT_PATIENCE;
         let is_silence = |fault: &Fault| {
@@ -164,13 +169,7 @@ impl Stores {
         };
 
         let check = async |host: NodeId| loop {
-            let reply = if host == self.env.me() {
-                self.answer(host, store, ask.clone()).await
-            } else {
-                request(&*self.env, store, host, Lane::Urgent, ask).await
-            };
-
-            match reply {
+            match request(&*self.env, store, host, Lane::Urgent, ask).await {
                 Ok(Answer::Refused(fault)) => return Some((host, fault)),
                 Ok(_) => return None,
                 Err(fault) if is_silence(&fault) && Instant::now() < deadline => {
@@ -296,13 +295,37 @@ impl Stores {
                 let _place = self.queue.enter(call.bytes())?;
                 self.attempt(peer, store, call).await
             }
-            Ask::Consent { owner, bytes_max } => Ok(
-                match self.env.consent(store.overlay, owner.0, bytes_max).await {
-                    Ok(()) => Answer::Consent,
-                    Err(cause) => Answer::Refused(Fault::new(Code::Quota, cause)),
-                },
-            ),
+            Ask::Consent {
+                owner,
+                generation,
+                bytes_max,
+            } => {
+                let consent = self.consent(store, owner.0, generation, bytes_max).await;
+                Ok(consent.map_or_else(Answer::Refused, |()| Answer::Consent))
+            }
         }
+    }
+
+    async fn consent(
+        &self,
+        store: StoreId,
+        owner: [u8; 32],
+        generation: u64,
+        bytes_max: u64,
+    ) -> Result<(), Fault> {
+        // The owner's node has missed this store, and would replace it with an empty one.
+        if let Some(app) = self.app(store.overlay)
+            && app.id() != store
+            && app.table.generation >= generation
+            && !app.spec.retired
+        {
+            let cause = "it knows a store of this name already; repeat the command at the node \
+                         that has created it";
+            return Err(Fault::new(Code::Exists, cause));
+        }
+
+        let consent = self.env.consent(store.overlay, owner, bytes_max).await;
+        consent.map_err(|cause| Fault::new(Code::Quota, cause))
     }
 
     fn authorize(

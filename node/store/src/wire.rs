@@ -58,6 +58,7 @@ pub(crate) enum Ask {
     /// Whether the node would become a host.
     Consent {
         owner: NodeId,
+        generation: u64,
         bytes_max: u64,
     },
 }

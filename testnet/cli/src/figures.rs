@@ -10,6 +10,7 @@ mod fig3;
 mod fig5;
 mod protocol;
 mod series;
+mod staleness;
 mod worlds;
 
 use std::{io::Write, path::Path, process::ExitCode};
@@ -33,6 +34,8 @@ enum Which {
     Fig3(fig3::Fig3Args),
     /// Predicted and measured availability by replica count and consistency level
     Consistency(consistency::ConsistencyArgs),
+    /// Predicted and measured delay and availability of a store, by staleness and hosts
+    Staleness(staleness::StalenessArgs),
     /// Figure 5: reliability and cost of forwarding over two branches
     Fig5(fig5::Fig5Args),
 }
@@ -43,6 +46,7 @@ pub(crate) fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
         Which::Fig2(args) => fig2::run(args),
         Which::Fig3(args) => fig3::run(args),
         Which::Consistency(args) => consistency::run(args),
+        Which::Staleness(args) => staleness::run(args),
         Which::Fig5(args) => fig5::run(args),
     }
 }

@@ -11,6 +11,7 @@ mod disk;
 pub mod drawn;
 mod history;
 mod node;
+pub mod sweep;
 mod world;
 
 pub use self::world::{World, run};

@@ -64,6 +64,7 @@ struct LinkState {
     loss_per_mille: u64,
     /// Sender and recipient.
     cut: BTreeSet<(u32, u32)>,
+    isolated: BTreeSet<u32>,
     last_arrivals: BTreeMap<(u32, u32, Lane), Instant>,
 }
 
@@ -101,14 +102,17 @@ impl World {
     }
 
     pub fn isolate(&self, node: u32) {
-        for other in 0..self.node_count() {
-            self.cut(node, other);
-            self.cut(other, node);
-        }
+        lock(&self.links).isolated.insert(node);
+    }
+
+    pub fn reconnect(&self, node: u32) {
+        lock(&self.links).isolated.remove(&node);
     }
 
     pub fn heal(&self) {
-        lock(&self.links).cut.clear();
+        let mut links = lock(&self.links);
+        links.cut.clear();
+        links.isolated.clear();
     }
 
     /// Starts a node, unless it runs.
@@ -344,7 +348,11 @@ impl World {
     fn arrival(&self, from: u32, to: u32, lane: Lane) -> Option<Instant> {
         let mut links = lock(&self.links);
         let mut delay = links.delay;
-        if links.cut.contains(&(from, to)) || self.draw(0..1_000) < links.loss_per_mille {
+        let is_isolated = links.isolated.contains(&from) || links.isolated.contains(&to);
+        if is_isolated
+            || links.cut.contains(&(from, to))
+            || self.draw(0..1_000) < links.loss_per_mille
+        {
             return None;
         } else if self.draw(0..1_000) < links.loss_per_mille {
             // A retransmission delays the whole lane.

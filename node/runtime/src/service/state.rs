@@ -128,7 +128,7 @@ impl<'a> Program<'a> {
         let (own, others): (Vec<NodeId>, Vec<_>) = asked.partition(|&host| host == me);
         let mut refusals = node
             .stores
-            .check_hosts(store, owner, table.bytes_max, &others)
+            .check_hosts(overlay, owner, &table, &others)
             .await;
         // A host that is down must not prevent a larger quota.
         refusals.retain(|(host, fault)| is_new(*host) || fault.code == Code::Quota);
