@@ -18,6 +18,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+pub(crate) use opus_config::state::STORES_DIR;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{
@@ -28,8 +29,6 @@ pub(crate) use self::{
 
 /// A file in the data directory that makes the next start doubt its membership's state.
 pub(crate) const RESTORED_FILE: &str = "restored";
-/// The directory of the stores, within the data directory.
-pub(crate) const STORES_DIR: &str = "stores";
 /// The keys that commands read from the user's configuration directory. The node never does.
 pub(crate) const KEY_FILES: [&str; 2] = ["network.key", "owner.key"];
 /// The name, or the suffix, of what a restore has replaced.

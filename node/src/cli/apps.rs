@@ -283,8 +283,8 @@ async fn retire(
     let mut retired = client.call(&params).await?;
     if has_store {
         note(
-            "retiring ends the store: it answers no call, not even `state export`, and its hosts \
-             delete it after 7 days",
+            "retiring stops the store, and its hosts delete it after 7 days; until then, \
+             `opus-node state export NAME --from HOST` saves it",
         );
     }
     retired.quote.why = Some("this version retires the application".to_owned());

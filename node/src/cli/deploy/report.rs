@@ -24,10 +24,10 @@ pub(super) fn conclude(
         kind, files, bytes, ..
     } = spread.release;
     let OwnedApp { app: name, spec } = app;
-    let copies = spec.content.as_ref().map_or(0, |content| content.copies);
+    let copies = wanted_copies(spec);
     let others = lines.iter().filter(|line| line.role != "owner");
     let holders = others.filter(|line| line.ready).count();
-    warn_of_shortfall(spec, lines, holders, copies.into());
+    warn_of_shortfall(spec, lines, holders, copies);
 
     let table = spec.state.as_deref();
     let keeps_store = table.is_some_and(|table| table.has_member(spread.client.welcome().id));
@@ -63,6 +63,17 @@ pub(super) fn conclude(
 
         table.map_or(Ok(()), |table| show_table(to, table))?;
         show_allowed(to, spec)
+    })
+}
+
+/// The other nodes that should hold the release, without the former hosts of a store.
+fn wanted_copies(spec: &Spec) -> usize {
+    let Some(content) = &spec.content else {
+        return 0;
+    };
+    spec.state.as_ref().map_or(content.copies.into(), |table| {
+        let others = table.hosts.iter().filter(|&&host| host != content.node);
+        others.filter(|host| spec.may_be_hosted_by(host.0)).count()
     })
 }
 

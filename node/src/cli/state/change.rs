@@ -105,7 +105,7 @@ impl<'a> StoreChange<'a> {
             let mut params = StatePrepare::new(&app, permit, Bytes::from(encoded));
             params.found = self.plan.kind != PlanKind::Continue;
             let prepared = self.client.state_prepare(&params).await;
-            prepared.map_err(|error| Failure::from(error).unchanged())?;
+            prepared.map_err(|error| Failure::of_store(error).unchanged())?;
         }
 
         let is_new_list =
@@ -218,29 +218,49 @@ impl<'a> StoreChange<'a> {
     }
 }
 
-/// Puts the table that an update has dropped back into `spec`, if its hosts have a store.
+/// Puts the table that an update has dropped back into `spec`, if there is a store.
 ///
-/// Errors: the hosts cannot be asked, so a store may exist.
+/// Errors: the store has no leader, and only that knows all voters.
 pub(in crate::cli) async fn recover_table(
     client: &Client,
     owner: &Owner,
     spec: &mut Spec,
 ) -> Result<(), Failure> {
+    let Some(view) = view_without_table(client, owner, spec).await? else {
+        return Ok(());
+    };
+    if !view.hosts.iter().any(|host| host.role == "leader") {
+        let name = &spec.name;
+        let message = format!(
+            "an earlier update has dropped the table [state] of {name}, which only a majority of \
+             the hosts can put back"
+        );
+        let help = format!("opus-node state show {name}");
+        return Err(Failure::new(Exit::TimedOut, message).help(help));
+    }
+
+    note("an earlier update has dropped the table [state]; this one puts it back");
+    let table = table_of(&view, PeerName(client.welcome().id));
+    spec.state = Some(Box::new(table));
+    Ok(())
+}
+
+/// The view of the store that `spec` has although it lacks the table, if any.
+pub(super) async fn view_without_table(
+    client: &Client,
+    owner: &Owner,
+    spec: &Spec,
+) -> Result<Option<StateView>, Failure> {
     // A store needs `[access]`, which no update can drop.
     let may_have_store = spec.access.is_some() && !spec.retired;
     if spec.state.is_some() || !may_have_store || !client.has_feature(STATE_FEATURE) {
-        return Ok(());
+        return Ok(None);
     }
 
     let app = owner.app(&spec.name)?.to_string();
     match view_of(client, owner, &app, spec).await {
-        Ok(view) => {
-            note("an earlier update has dropped the table [state]; this one puts it back");
-            let table = table_of(&view, PeerName(client.welcome().id));
-            spec.state = Some(Box::new(table));
-            Ok(())
-        }
-        Err(CallError::Fault(fault)) if fault.code == Code::NotFound => Ok(()),
+        Ok(view) => Ok(Some(view)),
+        Err(CallError::Fault(fault)) if fault.code == Code::NotFound => Ok(None),
         Err(error) => {
             let mut failure = Failure::of_store(error);
             failure.message = format!("cannot tell whether {app} has a store: {}", failure.message);
@@ -289,7 +309,7 @@ fn is_settled(view: &StateView, table: &State) -> bool {
     view.settled && is_same_target(&table_of(view, table.node), table)
 }
 
-fn table_of(view: &StateView, node: PeerName) -> State {
+pub(super) fn table_of(view: &StateView, node: PeerName) -> State {
     let nodes = |is_leaving| {
         let hosts = view.hosts.iter().filter(|host| host.leaving == is_leaving);
         hosts.filter_map(|host| host.node.parse().ok()).collect()

@@ -18,11 +18,12 @@ use tokio::time::Instant;
 
 use super::{
     args::ImportArgs,
-    change::{StoreChange, draw_group, glance, recover_table},
+    change::{StoreChange, draw_group, glance, table_of, view_without_table},
     create::{conclude, describe_next, known_service, put_in_force},
     handle::load_owner,
     input::RawInput,
     plan::{PlanKind, StorePlan, StoreWishes},
+    show::has_size,
 };
 use crate::{
     backup::export::{ExportError, ExportHeader, ExportReader, ExportTotals, ExportWriter},
@@ -31,7 +32,7 @@ use crate::{
         connect::connect,
         exit::{Exit, Failure},
         identify::find_grantees,
-        output::{Output, note, warn},
+        output::{Output, note},
         owner::OwnedApp,
         share::lookup::require_feature,
         versions::catch_up,
@@ -62,14 +63,14 @@ pub(super) async fn restore(
     let hosts = find_grantees(&client, &args.host).await?;
     let wishes = StoreWishes::new(&hosts, args.options)?;
     let mut known = known_service(&client, &name).await?;
+    let node = PeerName(client.welcome().id);
+    // Only the generation and the options matter, so the old hosts may be dead.
     if let Some(known) = &mut known
-        && let Err(failure) = recover_table(&client, &owner, known).await
+        && let Some(view) = view_without_table(&client, &owner, known).await?
     {
-        // The old hosts may be dead.
-        warn(&failure.message);
+        known.state = Some(Box::new(table_of(&view, node)));
     }
 
-    let node = PeerName(client.welcome().id);
     let change = StoreChange {
         client: &client,
         owner: &owner,
@@ -127,7 +128,10 @@ async fn unconfirmed(
 
     let loss = match present.filter(|app| app.spec.state.is_some() && !app.spec.retired) {
         None => "there is no store yet, so nothing would be lost".to_owned(),
-        Some(app) => match glance(change.client, change.owner, &app).await {
+        Some(app) => match glance(change.client, change.owner, &app)
+            .await
+            .filter(has_size)
+        {
             Some(view) => format!(
                 "the present store, with {} at revision {}, and its secrets would be lost",
                 count(view.keys, "key"),

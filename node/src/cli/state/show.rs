@@ -11,7 +11,7 @@ use super::{args::StoreAccessArgs, handle::StoreHandle};
 use crate::cli::{
     args::Global,
     exit::{Exit, Failure},
-    output::{Output, duration, table},
+    output::{Output, duration, table, warn},
 };
 
 pub(super) async fn show(
@@ -25,6 +25,9 @@ pub(super) async fn show(
 
     let view = store.client.state_show(&params).await;
     let view = view.map_err(Failure::of_store)?;
+    if !has_size(&view) {
+        warn("no host with the data answers, so the revision and the size are unknown");
+    }
     output.done(&view, |to| show_view(to, &store.app, &view))
 }
 
@@ -60,21 +63,25 @@ pub(super) fn progress(view: &StateView) -> String {
     parts.join("; ")
 }
 
+/// Whether a host with the data has answered. Otherwise the view's counts are 0.
+pub(super) fn has_size(view: &StateView) -> bool {
+    view.rev > 0 || view.hosts.iter().any(votes)
+}
+
 pub(super) fn votes(host: &StateHost) -> bool {
     ["leader", "follower"].contains(&host.role.as_str())
 }
 
 fn show_view(to: &mut dyn Write, app: &str, view: &StateView) -> io::Result<()> {
+    let (mut revision, mut size) = (String::new(), "an unknown part".to_owned());
+    if has_size(view) {
+        revision = format!(", revision {}", view.rev);
+        size = format!("{}, {}", count(view.keys, "key"), units::about(view.bytes));
+    }
+    writeln!(to, "{app}  generation {}{revision}", view.generation)?;
     writeln!(
         to,
-        "{app}  generation {}, revision {}",
-        view.generation, view.rev
-    )?;
-    writeln!(
-        to,
-        "  {}, {} of {}, staleness {}",
-        count(view.keys, "key"),
-        units::about(view.bytes),
+        "  {size} of {}, staleness {}",
         units::show_size(view.bytes_max),
         staleness(view.staleness_ms)
     )?;

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{AT_OWNER, HOSTING, host_flags, own, own_fails, own_json, table};
 use crate::{
-    bench::{Bench, Release, TCP, code, ends, errors, until},
+    bench::{Bench, Release, TCP, assert_has, code, ends, errors, until},
     hosting::with_component,
 };
 
@@ -88,7 +88,7 @@ async fn released_version_neither_hosts_nor_harms_a_store() {
     let line = format!("{DEPLOY} --state {}", host_flags(&[&old]).await);
     own_fails(&bench, &line, 1, &old.id().await).await;
     let hosts = host_flags(&[&host]).await;
-    own(&bench, &format!("{DEPLOY} --state --private {hosts}")).await;
+    own(&bench, &format!("{DEPLOY} --state {hosts}")).await;
     own(&bench, "state set api k one").await;
     let founded = table(&bench).await;
 
@@ -99,8 +99,16 @@ async fn released_version_neither_hosts_nor_harms_a_store() {
     .await;
 
     let line = format!("{AT_OWNER} {DEPLOY} --env by=release");
-    let update = ends(&line, bench.command_of(&released, &line).output()).await;
-    let update = update.unwrap();
+    let by_release = async || {
+        let mut command = bench.command_of(&released, &line);
+        ends(&line, command.output()).await.unwrap()
+    };
+    // It would leave a public service without holders.
+    assert_has(&errors(&by_release().await), "[state]");
+    assert_eq!(table(&bench).await, founded);
+
+    own(&bench, &format!("{DEPLOY} --private")).await;
+    let update = by_release().await;
     assert_eq!(code(&update), 0, "{}", errors(&update));
     assert!(table(&bench).await.is_null());
     assert_eq!(bench.text("--socket b/s state get api k").await, "one");
