@@ -37,9 +37,13 @@ use tracing_subscriber::{
 
 use self::queue::{Queue, Urgency};
 
-/// Warnings of libp2p about normal states: Kademlia warns when it knows no peers, which is so at
-/// each first start. A filter that names libp2p's targets replaces it.
-const QUIET: &str = "libp2p_kad::behaviour=error";
+/// Libraries that warn of normal states, each with its directive. A filter that names the library
+/// replaces that. Kademlia warns at each first start, when it knows no peers. openraft warns of each
+/// message to a host that is down, and the node itself reports a store's problems.
+const QUIET: [(&str, &str); 2] = [
+    ("libp2p", "libp2p_kad::behaviour=error"),
+    ("openraft", "openraft=off"),
+];
 
 /// The format of standard error, which belongs to the whole process.
 static IS_JSON: AtomicBool = AtomicBool::new(false);
@@ -209,12 +213,12 @@ fn has_colours() -> bool {
 fn parse(text: &str) -> Result<EnvFilter, String> {
     let text = filter::with_default_level(&filter::normalize(text)?, "warn");
     let parsed = EnvFilter::try_new(filter::with_node_parts(&text));
-    let parsed = parsed.map_err(|error| error.to_string())?;
-    if text.contains("libp2p") {
-        return Ok(parsed);
+    let mut parsed = parsed.map_err(|error| error.to_string())?;
+
+    for (_, quiet) in QUIET.iter().filter(|(library, _)| !text.contains(library)) {
+        parsed = parsed.add_directive(quiet.parse().map_err(|error| format!("{quiet}: {error}"))?);
     }
-    let quiet = QUIET.parse().map_err(|error| format!("{QUIET}: {error}"))?;
-    Ok(parsed.add_directive(quiet))
+    Ok(parsed)
 }
 
 #[cfg(test)]
@@ -222,6 +226,15 @@ mod tests {
     use tracing::enabled;
 
     use super::*;
+
+    #[test]
+    fn openraft_logs_only_if_the_filter_names_it() {
+        for (filter, expected) in [("debug", false), ("openraft=info", true)] {
+            let log = tracing_subscriber::registry().with(parse(filter).unwrap());
+            let _guard = tracing::subscriber::set_default(log);
+            assert_eq!(enabled!(target: "openraft::core", Level::WARN), expected);
+        }
+    }
 
     #[test]
     fn node_target_covers_all_crates_of_the_daemon() {
