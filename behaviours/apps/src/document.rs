@@ -114,7 +114,7 @@ struct Document {
     #[serde(skip_serializing_if = "Option::is_none")]
     content: Option<Box<Content>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    state: Option<Box<crate::State>>,
+    state: Option<Box<crate::StateTable>>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

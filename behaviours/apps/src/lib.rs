@@ -26,6 +26,7 @@ mod signature;
 mod signed;
 mod spec;
 mod state;
+mod state_right;
 
 pub use opus_model::availability::Consistency;
 
@@ -47,8 +48,9 @@ pub use self::{
     },
     state::{
         STATE_BYTES_DEFAULT, STATE_BYTES_MAX, STATE_FORMER_MAX, STATE_GENERATION_MAX,
-        STATE_HOSTS_MAX, State, StateRight, state_right, store_name,
+        STATE_HOSTS_MAX, StateTable,
     },
+    state_right::{StateRight, state_right, store_name},
 };
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use crate::{
     delivery::Delivery,
     error::{SpecError, check_range},
     grant::SignedGrant,
-    state::State,
+    state::StateTable,
 };
 
 mod curve;
@@ -72,7 +72,7 @@ pub struct Spec {
     /// program, for which released nodes count demand, and which they cannot start.
     pub content: Option<Box<Content>>,
     /// The replicated store. Released tools drop this table, so its absence changes no store.
-    pub state: Option<Box<State>>,
+    pub state: Option<Box<StateTable>>,
 }
 
 /// Communication pattern of an application.
@@ -333,7 +333,7 @@ impl Spec {
         self.check_components()?;
         self.check_regions()?;
         self.delivery.as_ref().map_or(Ok(()), Delivery::check)?;
-        self.state.as_deref().map_or(Ok(()), State::check)?;
+        self.state.as_deref().map_or(Ok(()), StateTable::check)?;
         self.sla.check()?;
         self.check_access()?;
         self.check_sender_copies()

@@ -1,31 +1,25 @@
-//! The table `[state]` of an application with a replicated store, and the permits for that store.
+//! The table `[state]` of an application with a replicated store.
 
 use std::time::Duration;
 
 use opus_core::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    access::PermitRole,
-    appref::overlay_of,
-    error::SpecError,
-    peer::PeerName,
-    permit::{Permit, PermitClaim, PermitError},
-};
+use crate::{error::SpecError, peer::PeerName};
 
 /// Maximum hosts of a store. Each further pair makes every write slower.
 pub const STATE_HOSTS_MAX: usize = 7;
-/// Maximum of [`State::former`]: the hosts of three moves that were all interrupted.
+/// Maximum of [`StateTable::former`]: the hosts of three moves that were all interrupted.
 pub const STATE_FORMER_MAX: usize = 3 * STATE_HOSTS_MAX;
-/// Default and maximum of [`State::bytes_max`].
+/// Default and maximum of [`StateTable::bytes_max`].
 pub const STATE_BYTES_DEFAULT: u64 = 64 << 20;
 pub const STATE_BYTES_MAX: u64 = 1 << 30;
-/// Maximum of [`State::generation`]. Each takes 2^40 revisions, which JavaScript's numbers hold.
+/// Maximum of [`StateTable::generation`]. Each takes 2^40 revisions, so all stay below 2^53.
 pub const STATE_GENERATION_MAX: u64 = 1 << 13;
 
 /// The owner's choices for a store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct State {
+pub struct StateTable {
     /// Starts at 1, and rises with each restore.
     pub generation: u64,
     /// The Raft group. It is drawn for each generation, so that simultaneous commands cannot found
@@ -45,18 +39,7 @@ pub struct State {
     pub bytes_max: u64,
 }
 
-/// What a permit allows at a store. Each right includes the lower ones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum StateRight {
-    /// Reading keys.
-    Read,
-    /// Changing keys.
-    Write,
-    /// Secrets, exports and founding. The owner's commands sign this for their own node.
-    Own,
-}
-
-impl State {
+impl StateTable {
     /// Returns the maximum age of a read.
     pub fn staleness(&self) -> Duration {
         self.staleness_ms
@@ -103,79 +86,14 @@ impl State {
     }
 }
 
-impl StateRight {
-    /// Returns the name used on the command line.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Read => "read",
-            Self::Write => "write",
-            Self::Own => "own",
-        }
-    }
-
-    /// Returns the role that stands for this right in a permit's claim.
-    pub const fn role(self) -> PermitRole {
-        match self {
-            Self::Read => PermitRole::Receive,
-            Self::Write => PermitRole::Send,
-            Self::Own => PermitRole::Serve,
-        }
-    }
-
-    /// Returns the right of a claim for a store.
-    pub const fn of(claim: &PermitClaim) -> Self {
-        match claim.role {
-            PermitRole::Receive => Self::Read,
-            PermitRole::Send => Self::Write,
-            PermitRole::Serve => Self::Own,
-        }
-    }
-}
-
-/// Returns the name for which the permits of an application's store are signed.
-///
-/// No application can have it, so a permit to connect does not open the store, nor the reverse.
-pub fn store_name(app_name: &str) -> String {
-    format!("{app_name}/state")
-}
-
-/// Returns the right that `permit` gives `node` at the store of the application `name`.
-///
-/// Needs no spec, and so leaves revocation and expiry to [`PermitClaim::check_current`].
-///
-/// Errors: [`PermitError`], the first mismatch.
-pub fn state_right(
-    permit: &Permit,
-    name: &str,
-    owner: &[u8; 32],
-    network: &str,
-    node: NodeId,
-) -> Result<StateRight, PermitError> {
-    let store = store_name(name);
-
-    if permit.overlay() == overlay_of(name, owner) {
-        Err(PermitError::OtherRole(permit.claim().role))
-    } else if permit.overlay() != overlay_of(&store, owner) {
-        Err(PermitError::OtherApp)
-    } else if permit.claim().node != node {
-        Err(PermitError::OtherNode)
-    } else if permit.is_signed_by(owner, &store, network) {
-        Ok(StateRight::of(permit.claim()))
-    } else {
-        Err(PermitError::Signature)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{AppKind, Spec, owner_of};
+    use crate::{AppKind, Spec};
 
-    const SECRET: [u8; 32] = [7; 32];
-
-    fn table() -> State {
+    fn table() -> StateTable {
         let node = |index| PeerName(NodeId::from_index(index));
-        State {
+        StateTable {
             generation: 1,
             group: 9,
             hosts: vec![node(1), node(2)],
@@ -193,7 +111,7 @@ mod tests {
         assert_eq!(Spec::from_cbor(&spec.to_cbor().unwrap()).unwrap(), spec);
         assert_eq!(table().members().count(), 3);
 
-        let changes: [fn(&mut State); 4] = [
+        let changes: [fn(&mut StateTable); 4] = [
             |state| state.hosts.clear(),
             |state| state.hosts.push(state.hosts[0]),
             |state| state.generation = 0,
@@ -203,27 +121,5 @@ mod tests {
             change(spec.state.insert(Box::new(table())));
             assert!(spec.check().is_err(), "{:?}", spec.state);
         }
-    }
-
-    #[test]
-    fn only_a_permit_for_the_store_and_the_node_gives_a_right() {
-        let node = NodeId::from_index(1);
-        let claim = PermitClaim {
-            node,
-            role: StateRight::Write.role(),
-            serial: 1,
-            until_s: None,
-        };
-        let right = |signed_name: &str, network, node| {
-            let permit = Permit::sign(claim, signed_name, network, &SECRET);
-            state_right(&permit, "api", &owner_of(&SECRET), "main", node)
-        };
-        let store = store_name("api");
-
-        assert_eq!(right(&store, "main", node), Ok(StateRight::Write));
-        assert!(right("api", "main", node).is_err());
-        assert!(right(&store_name("other"), "main", node).is_err());
-        assert!(right(&store, "other", node).is_err());
-        assert!(right(&store, "main", NodeId::from_index(2)).is_err());
     }
 }

@@ -55,9 +55,23 @@ pub struct Losses {
     out: bool,
     /// Pairs since the last one that was lost entirely.
     good_pairs: u32,
+    started_at: Time,
 }
 
 impl Losses {
+    /// Empty counts that replace a link's history.
+    pub(crate) fn starting_at(now: Time) -> Self {
+        Self {
+            started_at: now,
+            ..Self::default()
+        }
+    }
+
+    /// Whether a send belongs to this history. Outcomes of earlier sends arrive for seconds.
+    pub(crate) fn covers(&self, sent_at: Time) -> bool {
+        sent_at >= self.started_at
+    }
+
     /// Counts a pair of probes sent one RTO apart. The flags are true for a probe that arrived.
     pub fn count_pair(&mut self, now: Time, first: bool, second: bool) {
         self.decay(now);

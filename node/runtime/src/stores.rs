@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use opus_apps::{Precedence, Spec};
 use opus_config::{state::StateDir, wall_clock};
 use opus_core::{NodeId, OverlayId};
-use opus_store::{Environment, Lane, LinkError, StoreApp, StoreFile, StoreId, Stores};
+use opus_store::{Environment, LinkError, StoreApp, StoreFile, StoreId, StoreLane, Stores};
 use opus_transport::task::{lock, spawn};
 use tokio::{task::spawn_blocking, time::sleep};
 
@@ -245,7 +245,7 @@ impl Environment for NodeEnvironment {
     fn send(
         &self,
         peer: NodeId,
-        lane: Lane,
+        lane: StoreLane,
         request: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
         self.links.send(peer, lane, request)

@@ -38,8 +38,8 @@ use tracing_subscriber::{
 use self::queue::{Queue, Urgency};
 
 /// Libraries that warn of normal states, each with its directive. A filter that names the library
-/// replaces that. Kademlia warns at each first start, when it knows no peers. openraft warns of each
-/// message to a host that is down, and the node itself reports a store's problems.
+/// replaces that. Kademlia warns at each first start, when it knows no peers. openraft warns of
+/// each message to a host that is down, and the node itself reports a store's problems.
 const QUIET: [(&str, &str); 2] = [
     ("libp2p", "libp2p_kad::behaviour=error"),
     ("openraft", "openraft=off"),

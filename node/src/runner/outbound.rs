@@ -39,7 +39,7 @@ use tokio_util::{
     sync::CancellationToken,
 };
 
-use self::guard::{Network, Policy, Premises, Refusal, Server};
+use self::guard::{NamedServer, Network, Policy, Premises, Refusal};
 use super::tenant::Tenant;
 
 const HTTPS_PORT: u16 = 443;
@@ -91,7 +91,7 @@ impl Outbound {
 
     /// Handles a `tunnel.open` with `https`, in a new task.
     pub(super) fn open(&self, host: &str, port: Option<u16>, reply: TunnelReply) {
-        let server = Server::new(host, port.unwrap_or(HTTPS_PORT));
+        let server = NamedServer::new(host, port.unwrap_or(HTTPS_PORT));
         let (dialler, ended) = (Arc::clone(&self.dialler), self.ended.clone());
         opus_transport::task::spawn(async move {
             let work = dialler.serve(&server, reply).boxed();
@@ -108,7 +108,7 @@ impl Drop for Outbound {
 
 impl Dialler {
     /// Connects, replies, and carries the bytes until either side or the volunteer ends it.
-    async fn serve(&self, server: &Server, reply: TunnelReply) {
+    async fn serve(&self, server: &NamedServer, reply: TunnelReply) {
         let connected = tokio::select! {
             connected = timeout(CONNECT_TIMEOUT, self.connect(server)) => connected,
             () = reply.over() => return,
@@ -146,7 +146,7 @@ impl Dialler {
         }
     }
 
-    async fn connect(&self, server: &Server) -> Result<Connection, Fault> {
+    async fn connect(&self, server: &NamedServer) -> Result<Connection, Fault> {
         let policy = self.policy().await?;
         policy.check(server).map_err(|why| denied(why, server))?;
         let traffic = self.tunnels.handle().traffic();
@@ -200,9 +200,9 @@ impl Dialler {
     }
 
     /// Asks the system's resolver. Unlike the lookups for shares, it never uses mDNS.
-    async fn resolve(&self, server: &Server) -> io::Result<Vec<IpAddr>> {
+    async fn resolve(&self, server: &NamedServer) -> io::Result<Vec<IpAddr>> {
         let place = acquire(&self.lookups).await;
-        let Server { host, port } = server.clone();
+        let NamedServer { host, port } = server.clone();
         let lookup = spawn_blocking(move || {
             let _place = place;
             (host, port).to_socket_addrs()
@@ -246,7 +246,7 @@ impl Dialler {
     }
 
     /// Waits until a setting forbids an open connection, and returns its key.
-    async fn revoked(&self, server: &Server, mut policy: Policy) -> &'static str {
+    async fn revoked(&self, server: &NamedServer, mut policy: Policy) -> &'static str {
         let mut settings = self.tenant.runner.0.settings.watch();
         let forbidden = settings.wait_for(|config| {
             policy.scope = config.outbound;
@@ -267,7 +267,7 @@ async fn acquire(places: &Arc<Semaphore>) -> OwnedSemaphorePermit {
     place.expect("nothing closes the semaphore")
 }
 
-fn denied(why: Refusal, server: &Server) -> Fault {
+fn denied(why: Refusal, server: &NamedServer) -> Fault {
     let fix = match why {
         Refusal::NotAllowed => format!("deploy it with --allow {server}"),
         Refusal::Off | Refusal::OtherOwner => {
@@ -297,7 +297,7 @@ async fn tls_client() -> Result<&'static TlsConnector, Fault> {
 
 async fn handshake(
     tls: &TlsConnector,
-    server: &Server,
+    server: &NamedServer,
     socket: MeteredSocket,
 ) -> io::Result<TlsStream<MeteredSocket>> {
     let name = ServerName::try_from(server.host.clone()).map_err(io::Error::other)?;

@@ -1,6 +1,8 @@
 //! An application with a store, and the rights of nodes at that store.
 
-use opus_apps::{AppRef, Permit, PermitError, Spec, State, StateRight, overlay_of, state_right};
+use opus_apps::{
+    AppRef, Permit, PermitError, Spec, StateRight, StateTable, overlay_of, state_right,
+};
 use opus_core::{NodeId, OverlayId};
 use opus_ipc::message::{Code, Fault};
 use serde::{Deserialize, Serialize};
@@ -13,7 +15,7 @@ use crate::{environment::Environment, wire};
 pub struct StoreId {
     /// The application.
     pub overlay: OverlayId,
-    /// See [`State::group`].
+    /// See [`StateTable::group`].
     pub group: u64,
 }
 
@@ -25,7 +27,7 @@ pub struct StoreApp {
     /// The current spec, without its table.
     pub spec: Spec,
     /// The last known table.
-    pub table: State,
+    pub table: StateTable,
     /// The version of the spec that had this table.
     pub version: u64,
 }

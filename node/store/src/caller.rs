@@ -21,14 +21,14 @@ use opus_ipc::message::{
 };
 use tokio::time::Instant;
 
-pub(crate) use self::queue::Queue;
+pub(crate) use self::queue::CallQueue;
 use crate::{
     app::{StoreApp, StoreId},
-    command::{Change, Outcome, Write, WriteId},
+    command::{Change, Write, WriteId, WriteOutcome},
     environment::lock,
-    key::Key,
+    key::EntryKey,
     stores::Stores,
-    wire::{self, Age, Answer, Call, Cursor, Query, unexpected, unknown},
+    wire::{self, Age, Answer, ExportCursor, Query, StoreCall, unexpected, unknown},
 };
 
 mod attempts;
@@ -65,7 +65,7 @@ pub(crate) struct Callers {
 /// What the callers of one store share.
 #[derive(Debug, Default)]
 struct SharedCaller {
-    queue: Queue,
+    queue: CallQueue,
     /// The index of this node's last acknowledged write, which its reads must include.
     written: AtomicU64,
     /// The highest known index, and when it was learnt.
@@ -121,7 +121,7 @@ impl<'a> Caller<'a> {
         let keys = params
             .keys
             .into_iter()
-            .map(|key| Key::in_bucket(bucket, key));
+            .map(|key| EntryKey::in_bucket(bucket, key));
 
         let query = Query::Values(keys.collect());
         let Answer::Values(values) = self.read(query, self.age(params.local)).await? else {
@@ -131,7 +131,7 @@ impl<'a> Caller<'a> {
     }
 
     pub async fn list(self, params: StateList) -> Result<StateKeys, Fault> {
-        let key = |name| Key::in_bucket(params.bucket.as_deref(), name);
+        let key = |name| EntryKey::in_bucket(params.bucket.as_deref(), name);
         let query = Query::Keys {
             prefix: key(params.prefix.unwrap_or_default()),
             after: params.after.map(key),
@@ -153,7 +153,7 @@ impl<'a> Caller<'a> {
 
     /// Errors: only after `deadline` may the write take effect, and then once.
     pub async fn commit(self, params: StateCommit) -> Result<StateCommitted, Fault> {
-        let key = |name| Key::in_bucket(params.bucket.as_deref(), name);
+        let key = |name| EntryKey::in_bucket(params.bucket.as_deref(), name);
         let change = |op| match op {
             StateOp::Set { key: name, value } => Ok((key(name), Change::Set(value))),
             StateOp::Delete { key: name } => Ok((key(name), Change::Delete)),
@@ -180,7 +180,10 @@ impl<'a> Caller<'a> {
     /// `None` deletes the secret.
     pub async fn set_secret(self, name: String, value: Option<Bytes>) -> Result<(), Fault> {
         let write = Write {
-            changes: vec![(Key::secret(name), value.map_or(Change::Delete, Change::Set))],
+            changes: vec![(
+                EntryKey::secret(name),
+                value.map_or(Change::Delete, Change::Set),
+            )],
             ..Write::default()
         };
         self.write(write).await.map(drop)
@@ -188,7 +191,7 @@ impl<'a> Caller<'a> {
 
     /// Shows every host as down if none replies.
     pub async fn show(self) -> StateView {
-        let (answer, failures) = match self.attempt(&Call::Survey, &self.hosts()).await {
+        let (answer, failures) = match self.attempt(&StoreCall::Survey, &self.hosts()).await {
             Ok(answered) => (Some(answered.answer), BTreeMap::new()),
             Err(failures) => (None, failures.causes),
         };
@@ -205,7 +208,7 @@ impl<'a> Caller<'a> {
         from: Option<NodeId>,
         cursor: Option<Bytes>,
     ) -> Result<StatePage, Fault> {
-        let cursor: Option<Cursor> = cursor.as_deref().map(wire::decode).transpose()?;
+        let cursor: Option<ExportCursor> = cursor.as_deref().map(wire::decode).transpose()?;
         let host = cursor.as_ref().map(|cursor| cursor.host).or(from);
         let hosts = host.map_or_else(|| self.hosts(), |host| vec![host]);
         if cursor.is_some() {
@@ -213,7 +216,10 @@ impl<'a> Caller<'a> {
         }
 
         let age = from.map_or(Age::Within(Some(0)), |_| Age::Local);
-        let Answer::Page(page) = self.call(&Call::Export { age, cursor }, &hosts).await? else {
+        let Answer::Page(page) = self
+            .call(&StoreCall::Export { age, cursor }, &hosts)
+            .await?
+        else {
             return Err(unexpected());
         };
         Ok(page)
@@ -239,7 +245,7 @@ impl<'a> Caller<'a> {
         };
 
         let after = self.shared.written.load(Ordering::Relaxed);
-        let call = Call::Read { query, age, after };
+        let call = StoreCall::Read { query, age, after };
         call.check()?;
 
         let _place = self.shared.queue.enter(0)?;
@@ -252,7 +258,7 @@ impl<'a> Caller<'a> {
 
         loop {
             let id = self.stores.callers.next_id(self.floor().await?);
-            let call = Call::Write(Write {
+            let call = StoreCall::Write(Write {
                 id,
                 ..write.clone()
             });
@@ -264,17 +270,17 @@ impl<'a> Caller<'a> {
 
             self.raise_floor(index);
             match outcome {
-                Outcome::Done { rev, sums } => {
+                WriteOutcome::Done { rev, sums } => {
                     self.shared.written.fetch_max(index, Ordering::Relaxed);
                     return Ok(StateCommitted::new(rev, sums));
                 }
-                Outcome::Refused(fault) => {
+                WriteOutcome::Refused(fault) => {
                     // A read after a failed condition must show what made it fail.
                     self.shared.written.fetch_max(index, Ordering::Relaxed);
                     return Err(fault);
                 }
-                Outcome::Expired if answered.is_only_attempt => {}
-                Outcome::Expired => {
+                WriteOutcome::Expired if answered.is_only_attempt => {}
+                WriteOutcome::Expired => {
                     return Err(unknown(
                         "the write's result is lost; it may have taken effect",
                     ));
@@ -289,7 +295,7 @@ impl<'a> Caller<'a> {
             return Ok(index);
         }
 
-        let Answer::Index(index) = self.call(&Call::Position, &self.hosts()).await? else {
+        let Answer::Index(index) = self.call(&StoreCall::Position, &self.hosts()).await? else {
             return Err(unexpected());
         };
         Ok(self.raise_floor(index))
@@ -303,7 +309,7 @@ impl<'a> Caller<'a> {
     }
 
     /// For calls that change nothing.
-    async fn call(&self, call: &Call, hosts: &[NodeId]) -> Result<Answer, Fault> {
+    async fn call(&self, call: &StoreCall, hosts: &[NodeId]) -> Result<Answer, Fault> {
         let answered = self.attempt(call, hosts).await;
         let answer = answered
             .map_err(|failures| failures.into_fault(false))?

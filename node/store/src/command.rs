@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, io};
 
 use bytes::Bytes;
-use opus_apps::State;
+use opus_apps::StateTable;
 use opus_core::NodeId;
 use opus_ipc::message::{
     Code, Fault,
@@ -14,7 +14,7 @@ use opus_ipc::message::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::key::{Key, OUTCOME_ROW, check_size};
+use crate::key::{EntryKey, OUTCOME_ROW, check_size};
 
 #[cfg(test)]
 mod tests;
@@ -49,9 +49,9 @@ pub(crate) struct Write {
     pub(crate) id: WriteId,
     /// Keys with their expected revisions; 0 means absent.
     #[serde(rename = "c")]
-    pub(crate) conditions: Vec<(Key, u64)>,
+    pub(crate) conditions: Vec<(EntryKey, u64)>,
     #[serde(rename = "o")]
-    pub(crate) changes: Vec<(Key, Change)>,
+    pub(crate) changes: Vec<(EntryKey, Change)>,
 }
 
 /// Equal for all attempts of one write.
@@ -76,7 +76,7 @@ pub(crate) enum Change {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Outcome {
+pub(crate) enum WriteOutcome {
     Done {
         rev: u64,
         sums: Vec<i64>,
@@ -89,7 +89,7 @@ pub(crate) enum Outcome {
 
 /// The totals of a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Totals {
+pub(crate) struct StoreTotals {
     /// `None` until the copy has the start of the log.
     pub(crate) settings: Option<Settings>,
     pub(crate) rev: u64,
@@ -104,13 +104,13 @@ pub(crate) struct Totals {
 #[derive(Debug)]
 pub(crate) struct Effect {
     /// The new values, all of revision `totals.rev`. `None` deletes.
-    pub(crate) values: BTreeMap<Key, Option<Bytes>>,
+    pub(crate) values: BTreeMap<EntryKey, Option<Bytes>>,
     pub(crate) sums: Vec<i64>,
-    pub(crate) totals: Totals,
+    pub(crate) totals: StoreTotals,
 }
 
 impl Settings {
-    pub(crate) fn new(table: &State, version: u64) -> Self {
+    pub(crate) fn new(table: &StateTable, version: u64) -> Self {
         Self {
             version,
             generation: table.generation,
@@ -120,7 +120,7 @@ impl Settings {
     }
 
     /// Whether these are the settings of `table`, in any version.
-    pub(crate) fn agree_with(&self, table: &State) -> bool {
+    pub(crate) fn agree_with(&self, table: &StateTable) -> bool {
         *self == Self::new(table, self.version)
     }
 }
@@ -138,7 +138,7 @@ impl WriteId {
 }
 
 impl Write {
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &EntryKey> {
         let conditions = self.conditions.iter().map(|(key, _)| key);
         conditions.chain(self.changes.iter().map(|(key, _)| key))
     }
@@ -153,7 +153,7 @@ impl Write {
     pub(crate) fn check(&self) -> Result<(), Fault> {
         let count = self.conditions.len().max(self.changes.len());
         check_size("the keys of a call", count, CALL_KEYS_MAX)?;
-        self.keys().try_for_each(Key::check)?;
+        self.keys().try_for_each(EntryKey::check)?;
 
         let longest = self.value_lengths().max().unwrap_or(0);
         check_size("the bytes of a value", longest, VALUE_BYTES_MAX)?;
@@ -168,7 +168,7 @@ impl Write {
     }
 }
 
-impl Totals {
+impl StoreTotals {
     /// Takes `settings`, unless they come from an older spec than those in force.
     pub(crate) fn configure(&mut self, settings: Settings) {
         let current = self.settings.as_ref();
@@ -181,7 +181,7 @@ impl Totals {
         self.settings = Some(settings);
     }
 
-    fn replace(&mut self, key: &Key, old: Option<&Bytes>, new: Option<&Bytes>) {
+    fn replace(&mut self, key: &EntryKey, old: Option<&Bytes>, new: Option<&Bytes>) {
         let size = |value: Option<&Bytes>| {
             value.map_or(0, |value| {
                 (key.name.len() + value.len()) as u64 + ENTRY_OVERHEAD_BYTES
@@ -225,8 +225,8 @@ impl Totals {
 /// Decides a write, given the stored values. The inner error refuses it.
 pub(crate) fn decide(
     write: &Write,
-    totals: &Totals,
-    stored: impl Fn(&Key) -> io::Result<Option<StateValue>>,
+    totals: &StoreTotals,
+    stored: impl Fn(&EntryKey) -> io::Result<Option<StateValue>>,
 ) -> io::Result<Result<Effect, Fault>> {
     for (key, expected) in &write.conditions {
         let rev = stored(key)?.map_or(0, |value| value.rev);

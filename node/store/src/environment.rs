@@ -37,7 +37,7 @@ pub trait Environment: Send + Sync + 'static {
     fn send(
         &self,
         peer: NodeId,
-        lane: Lane,
+        lane: StoreLane,
         request: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, LinkError>>;
 
@@ -92,7 +92,7 @@ impl StoreFile {
 
 /// The messages to one peer that may wait for each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Lane {
+pub enum StoreLane {
     /// Heartbeats, votes and other small messages, which a live peer answers at once.
     Urgent,
     /// Entries and snapshots.

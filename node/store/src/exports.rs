@@ -11,8 +11,8 @@ use opus_ipc::message::{Code, Fault, state::StatePage};
 
 use crate::{
     environment::{Environment, lock},
-    storage::View,
-    wire::{self, Answer, Cursor, Reply, unavailable},
+    storage::ReadView,
+    wire::{self, Answer, ExportCursor, Reply, unavailable},
 };
 
 /// Exports of all stores. Overflow: a new one is refused as busy.
@@ -32,7 +32,7 @@ struct ExportId {
 
 #[derive(Debug)]
 struct Export {
-    view: Arc<View>,
+    view: Arc<ReadView>,
     used_at: Duration,
 }
 
@@ -43,7 +43,7 @@ impl Exports {
         env: &dyn Environment,
         overlay: OverlayId,
         reader: NodeId,
-        view: View,
+        view: ReadView,
     ) -> Reply {
         if lock(&self.0).len() >= EXPORTS_MAX {
             return Err(Fault::new(Code::Busy, "it runs too many exports"));
@@ -63,7 +63,7 @@ impl Exports {
         env: &dyn Environment,
         overlay: OverlayId,
         reader: NodeId,
-        cursor: Cursor,
+        cursor: ExportCursor,
     ) -> Reply {
         let number = cursor.export;
         let id = ExportId {
@@ -90,7 +90,7 @@ impl Exports {
         &self,
         env: &dyn Environment,
         id: ExportId,
-        view: Arc<View>,
+        view: Arc<ReadView>,
         after: Option<bytes::Bytes>,
     ) -> Reply {
         let source = Arc::clone(&view);
@@ -100,7 +100,7 @@ impl Exports {
         let totals = &view.summary.totals;
         let settings = totals.settings.as_ref();
         let settings = settings.ok_or_else(|| unavailable("its copy is empty"))?;
-        let cursor = found.last_row.map(|after| Cursor {
+        let cursor = found.last_row.map(|after| ExportCursor {
             host: env.me(),
             export: id.number,
             after,

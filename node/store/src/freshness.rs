@@ -1,8 +1,8 @@
 //! Whether a read may use this host's copy.
 //!
-//! In a *round*, the host asks the leader for its commit index, and waits until it has applied that.
-//! The copy then has every write that was acknowledged before the host asked. All reads that wait
-//! share the next round. No clocks of two machines are compared, and there are no leases.
+//! In a *round*, the host asks the leader for its commit index, and waits until it has applied
+//! that. The copy then has every write that was acknowledged before the host asked. All reads that
+//! wait share the next round. No clocks of two machines are compared, and there are no leases.
 
 use std::time::Duration;
 

@@ -18,11 +18,11 @@ use tokio::{
 
 use crate::{
     app::{StoreApp, StoreId},
-    command::{Command, Outcome, Settings, Write},
-    environment::{Environment, Lane, lock},
+    command::{Command, Settings, Write, WriteOutcome},
+    environment::{Environment, StoreLane, lock},
     freshness::Freshness,
     raft::{self, LEADER_SILENCE_MAX, MemberNode, Proposal, Raft, Runtime},
-    storage::{Disk, Log, Machine, Summary, View},
+    storage::{Disk, Log, Machine, ReadView, Summary},
     transport::{Links, Transport},
     wire::{self, Age, Answer, Ask, Query, Reply, unavailable, unexpected, unknown},
 };
@@ -37,7 +37,7 @@ const ATTEMPT_TIME_MAX: Duration = Duration::from_secs(6);
 /// The application of a copy. `None` between the founding and the first spec.
 pub(crate) type AppWatch = watch::Receiver<Option<Arc<StoreApp>>>;
 
-pub(crate) struct Host {
+pub(crate) struct RunningCopy {
     raft: Raft,
     log: Log,
     machine: Machine,
@@ -51,7 +51,7 @@ pub(crate) struct Host {
     incoming: tokio::sync::Mutex<Option<follower::Transfer>>,
 }
 
-impl Host {
+impl RunningCopy {
     /// Starts Raft on `disk`. The copy is complete once [`Self::run`] is polled too.
     pub(crate) async fn start(
         env: Arc<dyn Environment>,
@@ -110,7 +110,7 @@ impl Host {
         }
 
         let ask = Ask::Propose(write);
-        let reply = self.transport.request(leader, Lane::Calls, &ask);
+        let reply = self.transport.request(leader, StoreLane::Calls, &ask);
         self.under_one_leader(reply).await
     }
 
@@ -122,7 +122,7 @@ impl Host {
 
         let index = self.index();
         if write.id.floor < index && write.id.is_expired_at(index) {
-            return Ok(Answer::Written(index, Outcome::Expired));
+            return Ok(Answer::Written(index, WriteOutcome::Expired));
         }
         self.commit(&Command::Write(write)).await
     }
@@ -131,7 +131,7 @@ impl Host {
         self.await_fresh(age, after).await?;
 
         let answer = self.disk().run(move |disk| {
-            let view = View::open(disk)?;
+            let view = ReadView::open(disk)?;
             Ok(match query {
                 Query::Values(keys) => {
                     let values = view.values(&keys)?;
@@ -304,7 +304,7 @@ impl Host {
         } else {
             let reply = self
                 .transport
-                .request(leader, Lane::Urgent, &Ask::ReadIndex);
+                .request(leader, StoreLane::Urgent, &Ask::ReadIndex);
             let Answer::Index(index) = reply.await? else {
                 return Err(unexpected());
             };

@@ -9,7 +9,7 @@ use tokio::{sync::watch, time::timeout};
 use crate::{
     app::{StoreApp, StoreId},
     environment::{Environment, Task, blocking},
-    host::{AppWatch, Host},
+    host::{AppWatch, RunningCopy},
     storage::{Disk, damaged, is_damage},
     wire::unavailable,
 };
@@ -28,7 +28,7 @@ pub(crate) struct Keeper {
 
 #[derive(Clone, Default)]
 pub(crate) struct CopyState {
-    host: Option<Arc<Host>>,
+    host: Option<Arc<RunningCopy>>,
     /// Why the copy does not run, or why it has begun anew.
     problem: Option<String>,
 }
@@ -84,7 +84,7 @@ impl Keeper {
 
 impl CopyState {
     /// Errors: `unavailable`, with the cause.
-    pub(crate) fn host(&self) -> Result<Arc<Host>, Fault> {
+    pub(crate) fn host(&self) -> Result<Arc<RunningCopy>, Fault> {
         let cause = self.problem.as_deref().unwrap_or("it is opening the store");
         self.host.clone().ok_or_else(|| unavailable(cause))
     }
@@ -164,7 +164,7 @@ impl KeeperTask {
 
     async fn run_on(&self, disk: &Arc<Disk>) -> io::Result<()> {
         let panicked = |_| io::Error::other("it has caused a panic");
-        let host = Host::start(Arc::clone(&self.env), self.store, disk, self.app.clone());
+        let host = RunningCopy::start(Arc::clone(&self.env), self.store, disk, self.app.clone());
         let host = AssertUnwindSafe(host).catch_unwind().await;
         let host = Arc::new(host.map_err(panicked)??);
         self.state

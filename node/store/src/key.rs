@@ -22,7 +22,7 @@ const BUCKET_DEFAULT: &str = "default";
 
 /// A key in its bucket, or the name of a secret.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Key {
+pub(crate) struct EntryKey {
     /// `None`: a secret.
     #[serde(rename = "b")]
     pub(crate) bucket: Option<String>,
@@ -30,7 +30,7 @@ pub(crate) struct Key {
     pub(crate) name: String,
 }
 
-impl Key {
+impl EntryKey {
     /// A key as a program names it.
     pub(crate) fn in_bucket(bucket: Option<&str>, name: String) -> Self {
         let bucket = bucket.filter(|bucket| !bucket.is_empty());
@@ -95,14 +95,18 @@ mod tests {
 
     #[test]
     fn rows_keep_buckets_and_secrets_apart() {
-        let key = |bucket, name: &str| Key::in_bucket(Some(bucket), name.to_owned());
-        let keys = [key("a", "bc"), key("ab", "c"), Key::secret("abc".into())];
+        let key = |bucket, name: &str| EntryKey::in_bucket(Some(bucket), name.to_owned());
+        let keys = [
+            key("a", "bc"),
+            key("ab", "c"),
+            EntryKey::secret("abc".into()),
+        ];
 
         for key in &keys {
-            assert_eq!(Key::from_row(&key.row()).as_ref(), Some(key));
+            assert_eq!(EntryKey::from_row(&key.row()).as_ref(), Some(key));
         }
         assert!(!keys[1].row().starts_with(&key("a", "").row()));
         assert_eq!(key("", "x"), key("default", "x"));
-        assert_eq!(Key::from_row(&[ENTRY_ROW, 9, b'a']), None);
+        assert_eq!(EntryKey::from_row(&[ENTRY_ROW, 9, b'a']), None);
     }
 }

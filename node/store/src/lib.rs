@@ -1,4 +1,4 @@
-//! A replicated key-value store for each application: one Raft group, at hosts that its owner names.
+//! A replicated key-value store for each application: one Raft group, at its owner's chosen hosts.
 //!
 //! [`Stores`] is all that a node runs. It keeps a *copy* for each spec that lists the node, serves
 //! other nodes' messages, and sends the calls of local programs to a host. openraft orders the
@@ -35,7 +35,7 @@ mod wire;
 pub use self::{
     app::{StoreApp, StoreId},
     caller::Caller,
-    environment::{Environment, Lane, LinkError, StoreFile},
+    environment::{Environment, LinkError, StoreFile, StoreLane},
     stores::Stores,
     wire::MESSAGE_BYTES_MAX,
 };

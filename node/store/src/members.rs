@@ -11,9 +11,9 @@ use crate::raft::CopyId;
 
 /// A group as its leader sees it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Group {
+pub(crate) struct RaftGroup {
     pub(crate) leader: CopyId,
-    pub(crate) members: Vec<Member>,
+    pub(crate) members: Vec<GroupMember>,
     /// The new voters, if an earlier leader has left a change half done.
     pub(crate) joint_target: Option<BTreeSet<CopyId>>,
     /// The copy of each node that replies, including the leader's.
@@ -21,7 +21,7 @@ pub(crate) struct Group {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Member {
+pub(crate) struct GroupMember {
     pub(crate) copy: CopyId,
     pub(crate) node: NodeId,
     pub(crate) is_voter: bool,
@@ -29,45 +29,45 @@ pub(crate) struct Member {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum MemberChange {
     AddLearner { copy: CopyId, node: NodeId },
     RemoveLearner(CopyId),
     SetVoters(BTreeSet<CopyId>),
     HandOver(CopyId),
 }
 
-impl Group {
+impl RaftGroup {
     /// Whether exactly `hosts` are members, and all vote with their present copies.
     pub(crate) fn is_settled(&self, hosts: &[NodeId]) -> bool {
-        let is_final = |member: &Member| member.is_voter && self.is_wanted(member, hosts);
+        let is_final = |member: &GroupMember| member.is_voter && self.is_wanted(member, hosts);
         self.joint_target.is_none()
             && self.members.iter().all(is_final)
             && self.all_hosts_vote(hosts)
     }
 
     /// `None`: the group is settled, or waits for a host.
-    pub(crate) fn next_step(&self, hosts: &[NodeId]) -> Option<Step> {
+    pub(crate) fn next_step(&self, hosts: &[NodeId]) -> Option<MemberChange> {
         if let Some(voters) = &self.joint_target {
-            return Some(Step::SetVoters(voters.clone()));
+            return Some(MemberChange::SetVoters(voters.clone()));
         }
 
         let mut learners = self.members.iter().filter(|member| !member.is_voter);
         if let Some(learner) = learners.find(|learner| !self.is_wanted(learner, hosts)) {
-            return Some(Step::RemoveLearner(learner.copy));
+            return Some(MemberChange::RemoveLearner(learner.copy));
         }
 
         let is_member = |copy| self.members.iter().any(|member| member.copy == copy);
         let mut live = self.live.iter();
         let new = live.find(|&(node, &copy)| hosts.contains(node) && !is_member(copy));
         if let Some((&node, &copy)) = new {
-            return Some(Step::AddLearner { copy, node });
+            return Some(MemberChange::AddLearner { copy, node });
         }
 
         self.promotion().or_else(|| self.removal(hosts))
     }
 
     /// A learner replaces the earlier copy of its node.
-    fn promotion(&self) -> Option<Step> {
+    fn promotion(&self) -> Option<MemberChange> {
         let mut members = self.members.iter();
         let learner = members.find(|member| !member.is_voter && self.is_ready(member))?;
 
@@ -75,32 +75,32 @@ impl Group {
         self.change_to(others.chain([learner]).collect())
     }
 
-    fn removal(&self, hosts: &[NodeId]) -> Option<Step> {
+    fn removal(&self, hosts: &[NodeId]) -> Option<MemberChange> {
         if !self.all_hosts_vote(hosts) {
             return None;
         }
 
-        let (staying, leaving): (Vec<&Member>, Vec<_>) =
+        let (staying, leaving): (Vec<&GroupMember>, Vec<_>) =
             self.voters().partition(|voter| hosts.contains(&voter.node));
         if leaving.is_empty() {
             None
         } else if leaving.iter().any(|voter| voter.copy == self.leader) {
             let successor = staying.iter().find(|voter| self.is_ready(voter))?;
-            Some(Step::HandOver(successor.copy))
+            Some(MemberChange::HandOver(successor.copy))
         } else {
             self.change_to(staying)
         }
     }
 
-    fn change_to(&self, voters: Vec<&Member>) -> Option<Step> {
+    fn change_to(&self, voters: Vec<&GroupMember>) -> Option<MemberChange> {
         let ready = voters.iter().filter(|voter| self.is_ready(voter)).count();
         let has_majority = 2 * ready > voters.len();
 
         let copies = voters.into_iter().map(|voter| voter.copy);
-        has_majority.then(|| Step::SetVoters(copies.collect()))
+        has_majority.then(|| MemberChange::SetVoters(copies.collect()))
     }
 
-    fn voters(&self) -> impl Iterator<Item = &Member> {
+    fn voters(&self) -> impl Iterator<Item = &GroupMember> {
         self.members.iter().filter(|member| member.is_voter)
     }
 
@@ -111,12 +111,12 @@ impl Group {
         })
     }
 
-    fn is_wanted(&self, member: &Member, hosts: &[NodeId]) -> bool {
+    fn is_wanted(&self, member: &GroupMember, hosts: &[NodeId]) -> bool {
         let live = self.live.get(&member.node);
         hosts.contains(&member.node) && live.is_none_or(|&copy| copy == member.copy)
     }
 
-    fn is_ready(&self, member: &Member) -> bool {
+    fn is_ready(&self, member: &GroupMember) -> bool {
         member.has_caught_up && self.live.get(&member.node) == Some(&member.copy)
     }
 }
@@ -130,8 +130,8 @@ mod tests {
         NodeId::from_index(u32::try_from(copy % 10).unwrap())
     }
 
-    fn member(copy: CopyId, is_voter: bool) -> Member {
-        Member {
+    fn member(copy: CopyId, is_voter: bool) -> GroupMember {
+        GroupMember {
             copy,
             node: node(copy),
             is_voter,
@@ -142,7 +142,7 @@ mod tests {
     /// Takes all steps. Returns the members and whether they are settled.
     fn settle(voters: &[CopyId], live: &[CopyId], hosts: &[CopyId]) -> (Vec<CopyId>, bool) {
         let hosts: Vec<_> = hosts.iter().copied().map(node).collect();
-        let mut group = Group {
+        let mut group = RaftGroup {
             leader: voters[0],
             members: voters.iter().map(|&copy| member(copy, true)).collect(),
             joint_target: None,
@@ -151,10 +151,12 @@ mod tests {
 
         while let Some(step) = group.next_step(&hosts) {
             match step {
-                Step::AddLearner { copy, .. } => group.members.push(member(copy, false)),
-                Step::RemoveLearner(copy) => group.members.retain(|member| member.copy != copy),
-                Step::HandOver(copy) => group.leader = copy,
-                Step::SetVoters(voters) => {
+                MemberChange::AddLearner { copy, .. } => group.members.push(member(copy, false)),
+                MemberChange::RemoveLearner(copy) => {
+                    group.members.retain(|member| member.copy != copy)
+                }
+                MemberChange::HandOver(copy) => group.leader = copy,
+                MemberChange::SetVoters(voters) => {
                     assert!(voters.contains(&group.leader));
                     let members = &mut group.members;
                     members.retain(|member| !member.is_voter && !voters.contains(&member.copy));

@@ -18,10 +18,10 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 const PEERS_MAX: usize = 64;
 
 #[derive(Debug, Default)]
-pub(crate) struct Peers(BTreeMap<NodeId, Peer>);
+pub(crate) struct Peers(BTreeMap<NodeId, HeardPeer>);
 
 #[derive(Clone, Copy, Debug)]
-struct Peer {
+struct HeardPeer {
     copy: CopyId,
     stamp: Option<Stamp>,
     heard_at: Duration,
@@ -37,7 +37,7 @@ impl Peers {
         stamp: Option<Stamp>,
     ) -> Result<(), Stamp> {
         let highest = self.stamp(node, copy);
-        let peer = Peer {
+        let peer = HeardPeer {
             copy,
             stamp: highest.max(stamp),
             heard_at: now,

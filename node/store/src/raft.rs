@@ -20,7 +20,7 @@ use opus_core::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    command::Outcome,
+    command::WriteOutcome,
     storage::{Machine, damaged},
 };
 
@@ -36,7 +36,7 @@ pub(crate) const LEADER_SILENCE_MAX: Duration =
 openraft::declare_raft_types!(
     pub(crate) Types:
         D = Proposal,
-        R = Option<Outcome>,
+        R = Option<WriteOutcome>,
         Node = MemberNode,
         AsyncRuntime = Runtime,
 );

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 pub(crate) use self::{
     log::Log,
     machine::{Machine, SnapshotRows, Summary},
-    view::{Row, View},
+    view::{ReadView, Row},
 };
 use crate::{
     environment::{Environment, StoreFile, blocking, lock},

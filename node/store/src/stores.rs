@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::future::join_all;
-use opus_apps::{PeerName, Permit, State};
+use opus_apps::{PeerName, Permit, StateTable};
 use opus_core::{NodeId, OverlayId};
 use opus_ipc::message::{Code, Fault, state::StateEntry};
 use tokio::{
@@ -19,16 +19,16 @@ use tokio::{
 
 use crate::{
     app::{StoreApp, StoreId},
-    caller::{Caller, Callers, Queue},
-    command::{Change, Outcome, Settings, Write},
-    environment::{Environment, Lane, LinkError, blocking, lock},
+    caller::{CallQueue, Caller, Callers},
+    command::{Change, Settings, Write, WriteOutcome},
+    environment::{Environment, LinkError, StoreLane, blocking, lock},
     exports::Exports,
-    host::Host,
+    host::RunningCopy,
     keeper::{CopyState, Keeper},
-    key::Key,
-    storage::{Disk, View, is_damage},
+    key::EntryKey,
+    storage::{Disk, ReadView, is_damage},
     transport::request,
-    wire::{self, Age, Answer, Ask, Call, Reply, Request, unavailable},
+    wire::{self, Age, Answer, Ask, Reply, Request, StoreCall, unavailable},
 };
 
 /// A founded group waits this long for its next entries, or for its spec.
@@ -47,7 +47,7 @@ pub struct Stores {
     founded: Mutex<BTreeMap<StoreId, Duration>>,
     exports: Exports,
     /// The calls of other nodes.
-    queue: Queue,
+    queue: CallQueue,
 }
 
 impl Stores {
@@ -59,7 +59,7 @@ impl Stores {
             copies: Mutex::default(),
             founded: Mutex::default(),
             exports: Exports::default(),
-            queue: Queue::default(),
+            queue: CallQueue::default(),
         }
     }
 
@@ -149,7 +149,7 @@ impl Stores {
         &self,
         overlay: OverlayId,
         owner: [u8; 32],
-        table: &State,
+        table: &StateTable,
         hosts: &[NodeId],
     ) -> Vec<(NodeId, Fault)> {
         let store = StoreId {
@@ -169,7 +169,7 @@ impl Stores {
         };
 
         let check = async |host: NodeId| loop {
-            match request(&*self.env, store, host, Lane::Urgent, ask).await {
+            match request(&*self.env, store, host, StoreLane::Urgent, ask).await {
                 Ok(Answer::Refused(fault)) => return Some((host, fault)),
                 Ok(_) => return None,
                 Err(fault) if is_silence(&fault) && Instant::now() < deadline => {
@@ -184,7 +184,7 @@ impl Stores {
     }
 
     /// Founds the group of `table`, with this node as its only voter until a spec names the group.
-    pub async fn found(&self, overlay: OverlayId, table: &State) -> Result<(), Fault> {
+    pub async fn found(&self, overlay: OverlayId, table: &StateTable) -> Result<(), Fault> {
         let store = StoreId {
             overlay,
             group: table.group,
@@ -222,8 +222,8 @@ impl Stores {
         let host = self.host(store)?;
         let changes = entries.into_iter().map(|entry| {
             let key = match &entry.bucket {
-                Some(bucket) => Key::in_bucket(Some(bucket), entry.key),
-                None => Key::secret(entry.key),
+                Some(bucket) => EntryKey::in_bucket(Some(bucket), entry.key),
+                None => EntryKey::secret(entry.key),
             };
             (key, Change::Set(entry.value))
         });
@@ -235,26 +235,28 @@ impl Stores {
         write.check()?;
 
         match host.propose(write).await? {
-            Answer::Written(_, Outcome::Done { .. }) => Ok(()),
-            Answer::Written(_, Outcome::Refused(fault)) => Err(fault),
+            Answer::Written(_, WriteOutcome::Done { .. }) => Ok(()),
+            Answer::Written(_, WriteOutcome::Refused(fault)) => Err(fault),
             _ => Err(wire::unexpected()),
         }
     }
 
     /// Makes one attempt at this node's copy, for a program at `origin`.
-    pub(crate) async fn attempt(&self, origin: NodeId, store: StoreId, call: Call) -> Reply {
+    pub(crate) async fn attempt(&self, origin: NodeId, store: StoreId, call: StoreCall) -> Reply {
         match call {
-            Call::Position => {
+            StoreCall::Position => {
                 let host = self.host(store)?;
                 host.await_fresh(Age::Within(None), 0).await?;
                 Ok(Answer::Index(host.index()))
             }
-            Call::Write(write) => self.host(store)?.write(write).await,
-            Call::Read { query, age, after } => self.host(store)?.read(query, age, after).await,
-            Call::Survey => Ok(Answer::Survey(Box::new(
+            StoreCall::Write(write) => self.host(store)?.write(write).await,
+            StoreCall::Read { query, age, after } => {
+                self.host(store)?.read(query, age, after).await
+            }
+            StoreCall::Survey => Ok(Answer::Survey(Box::new(
                 self.host(store)?.best_survey().await,
             ))),
-            Call::Export {
+            StoreCall::Export {
                 cursor: Some(cursor),
                 ..
             } => {
@@ -262,7 +264,7 @@ impl Stores {
                     .resume(&*self.env, store.overlay, origin, cursor)
                     .await
             }
-            Call::Export { age, cursor: None } => {
+            StoreCall::Export { age, cursor: None } => {
                 let view = self.view_for_export(store, age).await?;
                 self.exports
                     .begin(&*self.env, store.overlay, origin, view)
@@ -333,7 +335,7 @@ impl Stores {
         peer: NodeId,
         store: StoreId,
         permit: Option<&Permit>,
-        call: &Call,
+        call: &StoreCall,
     ) -> Result<(), Fault> {
         let app = self.app(store.overlay).ok_or_else(no_copy)?;
         if app.trusts(peer) {
@@ -350,7 +352,7 @@ impl Stores {
     }
 
     /// A host without data offers the file of a retired, replaced or outdated copy instead.
-    async fn view_for_export(&self, store: StoreId, age: Age) -> Result<View, Fault> {
+    async fn view_for_export(&self, store: StoreId, age: Age) -> Result<ReadView, Fault> {
         let host = self.host(store);
         let is_starting = self
             .state_of(store)
@@ -359,7 +361,7 @@ impl Stores {
         if age != Age::Local || is_starting || host.as_ref().is_ok_and(|host| host.has_data()) {
             let host = host?;
             host.await_fresh(age, 0).await?;
-            return host.disk().run(View::open).await.map_err(unavailable);
+            return host.disk().run(ReadView::open).await.map_err(unavailable);
         }
 
         let env = Arc::clone(&self.env);
@@ -367,7 +369,7 @@ impl Stores {
             let mut failure = io::Error::other("it has no file with data");
             for file in env.open_spares(store.overlay) {
                 // The file of a running copy is locked.
-                match Disk::open(Arc::clone(&env), file).and_then(|disk| View::open(&disk)) {
+                match Disk::open(Arc::clone(&env), file).and_then(|disk| ReadView::open(&disk)) {
                     Ok(view) if view.summary.totals.settings.is_some() => return Ok(view),
                     Err(error) if is_damage(&error) => failure = error,
                     Ok(_) | Err(_) => {}
@@ -379,7 +381,7 @@ impl Stores {
         spare.map_err(|error| unavailable(format!("it has no readable copy: {error}")))
     }
 
-    fn host(&self, store: StoreId) -> Result<Arc<Host>, Fault> {
+    fn host(&self, store: StoreId) -> Result<Arc<RunningCopy>, Fault> {
         self.state_of(store)?.borrow().host()
     }
 

@@ -30,10 +30,10 @@ use tokio::time::timeout;
 
 use crate::{
     app::StoreId,
-    environment::{Environment, Lane, LinkError, lock},
+    environment::{Environment, LinkError, StoreLane, lock},
     peers::{Peers, is_outdated},
     raft::{CopyId, MemberNode, Types, Vote},
-    storage::{Disk, SnapshotRows, View},
+    storage::{Disk, ReadView, SnapshotRows},
     wire::{self, Answer, Ask, Header, RaftAnswer, RaftAsk, Reply, Stamp, unavailable, unknown},
 };
 
@@ -61,7 +61,7 @@ pub(crate) struct MemberLink {
     transport: Arc<Transport>,
     copy: CopyId,
     node: NodeId,
-    lane: Lane,
+    lane: StoreLane,
 }
 
 type Rpc<T> = Result<T, RPCError<Types>>;
@@ -71,14 +71,14 @@ pub(crate) fn request(
     env: &dyn Environment,
     store: StoreId,
     peer: NodeId,
-    lane: Lane,
+    lane: StoreLane,
     ask: &Ask,
 ) -> BoxFuture<'static, Reply> {
     // A broken link fails its requests sooner. These limits catch a peer that never replies.
     let limit = Duration::from_secs(match lane {
-        Lane::Urgent => 3,
-        Lane::Calls => 10,
-        Lane::Log => 120,
+        StoreLane::Urgent => 3,
+        StoreLane::Calls => 10,
+        StoreLane::Log => 120,
     });
     let reply = timeout(limit, env.send(peer, lane, wire::encode(&(store, ask))));
 
@@ -105,7 +105,12 @@ impl Transport {
         }
     }
 
-    pub(crate) fn request(&self, peer: NodeId, lane: Lane, ask: &Ask) -> BoxFuture<'static, Reply> {
+    pub(crate) fn request(
+        &self,
+        peer: NodeId,
+        lane: StoreLane,
+        ask: &Ask,
+    ) -> BoxFuture<'static, Reply> {
         request(&*self.env, self.store, peer, lane, ask)
     }
 
@@ -158,7 +163,7 @@ impl Transport {
 }
 
 impl Links {
-    fn to(&self, copy: CopyId, node: MemberNode, lane: Lane) -> MemberLink {
+    fn to(&self, copy: CopyId, node: MemberNode, lane: StoreLane) -> MemberLink {
         MemberLink {
             transport: Arc::clone(&self.0),
             copy,
@@ -172,16 +177,16 @@ impl RaftNetworkFactory<Types> for Links {
     type Network = MemberLink;
 
     async fn new_client(&mut self, copy: CopyId, node: &MemberNode) -> MemberLink {
-        self.to(copy, *node, Lane::Log)
+        self.to(copy, *node, StoreLane::Log)
     }
 
     async fn new_heartbeat_client(&mut self, copy: CopyId, node: &MemberNode) -> MemberLink {
-        self.to(copy, *node, Lane::Urgent)
+        self.to(copy, *node, StoreLane::Urgent)
     }
 }
 
 impl MemberLink {
-    fn send(&self, lane: Lane, ask: RaftAsk) -> BoxFuture<'static, Rpc<RaftAnswer>> {
+    fn send(&self, lane: StoreLane, ask: RaftAsk) -> BoxFuture<'static, Rpc<RaftAnswer>> {
         let Self {
             transport,
             copy,
@@ -251,7 +256,7 @@ impl MemberLink {
             vote,
             is_granted,
             last,
-        } = self.send(Lane::Urgent, ask).await?
+        } = self.send(StoreLane::Urgent, ask).await?
         else {
             return Err(misfit());
         };
@@ -263,7 +268,7 @@ impl MemberLink {
     }
 
     /// Sends all pages of `view`. Returns the member's vote.
-    async fn send_pages(&self, vote: Vote, view: Arc<View>) -> Rpc<Vote> {
+    async fn send_pages(&self, vote: Vote, view: Arc<ReadView>) -> Rpc<Vote> {
         let transfer = self.transport.env.random();
         let mut replies = FuturesOrdered::new();
         let mut after: Option<Bytes> = None;
@@ -285,7 +290,7 @@ impl MemberLink {
                 rows,
                 summary: is_last.then(|| Box::new(view.summary.clone())),
             };
-            replies.push_back(self.send(Lane::Log, page));
+            replies.push_back(self.send(StoreLane::Log, page));
 
             while is_last || replies.len() == PIPELINE_DEPTH {
                 match replies.next().await.transpose()? {
@@ -365,7 +370,7 @@ impl RaftNetworkV2<Types> for MemberLink {
             to: *rpc.to_node_id(),
             last: rpc.last_log_id().copied().map(Into::into),
         };
-        self.send(Lane::Urgent, ask).await.map(|_| Ok(()))
+        self.send(StoreLane::Urgent, ask).await.map(|_| Ok(()))
     }
 }
 

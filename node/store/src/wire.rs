@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     app::StoreId,
-    command::{Outcome, Totals, Write},
-    key::{Key, check_size},
+    command::{StoreTotals, Write, WriteOutcome},
+    key::{EntryKey, check_size},
     raft::{CopyId, EntryForm, LogIdForm, VoteForm},
     storage::{Row, Summary},
 };
@@ -54,7 +54,7 @@ pub(crate) enum Ask {
     Survey,
     /// From any node to a host.
     #[serde(rename = "c")]
-    Call(Option<Permit>, Call),
+    Call(Option<Permit>, StoreCall),
     /// Whether the node would become a host.
     Consent {
         owner: NodeId,
@@ -108,7 +108,7 @@ pub(crate) enum RaftAsk {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Call {
+pub(crate) enum StoreCall {
     /// The index that the host has applied.
     Position,
     Write(Write),
@@ -122,14 +122,17 @@ pub(crate) enum Call {
     /// Without a cursor, begins an export.
     Export {
         age: Age,
-        cursor: Option<Cursor>,
+        cursor: Option<ExportCursor>,
     },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Query {
-    Values(Vec<Key>),
-    Keys { prefix: Key, after: Option<Key> },
+    Values(Vec<EntryKey>),
+    Keys {
+        prefix: EntryKey,
+        after: Option<EntryKey>,
+    },
     Secrets,
 }
 
@@ -144,7 +147,7 @@ pub(crate) enum Age {
 
 /// The position in an export.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Cursor {
+pub(crate) struct ExportCursor {
     pub(crate) host: NodeId,
     pub(crate) export: u64,
     pub(crate) after: Bytes,
@@ -163,7 +166,7 @@ pub(crate) enum Answer {
     #[serde(rename = "i")]
     Index(u64),
     #[serde(rename = "w")]
-    Written(u64, Outcome),
+    Written(u64, WriteOutcome),
     Values(StateValues),
     Keys(StateKeys),
     Secrets(Vec<(String, Bytes)>),
@@ -192,7 +195,7 @@ pub(crate) enum RaftAnswer {
 /// A group as one member sees it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Survey {
-    pub(crate) totals: Totals,
+    pub(crate) totals: StoreTotals,
     /// Whether a majority has confirmed that exactly the hosts of the settings are members.
     pub(crate) is_settled: bool,
     pub(crate) members: Vec<SurveyedMember>,
@@ -202,24 +205,24 @@ pub(crate) struct Survey {
 pub(crate) struct SurveyedMember {
     pub(crate) node: NodeId,
     /// The role and the applied index, or why the node is down.
-    pub(crate) state: Result<(Role, u64), String>,
+    pub(crate) state: Result<(CopyRole, u64), String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Role {
+pub(crate) enum CopyRole {
     Leader,
     Follower,
     Joining,
 }
 
-impl Call {
+impl StoreCall {
     /// The right that a permit needs for this.
     pub(crate) fn right(&self) -> StateRight {
         let has_secret = match self {
             Self::Position | Self::Survey => false,
-            Self::Write(write) => write.keys().any(Key::is_secret),
+            Self::Write(write) => write.keys().any(EntryKey::is_secret),
             Self::Read { query, .. } => match query {
-                Query::Values(keys) => keys.iter().any(Key::is_secret),
+                Query::Values(keys) => keys.iter().any(EntryKey::is_secret),
                 Query::Keys { prefix, .. } => prefix.is_secret(),
                 Query::Secrets => true,
             },
@@ -242,10 +245,10 @@ impl Call {
             Self::Read { query, .. } => match query {
                 Query::Values(keys) => {
                     check_size("the keys of a call", keys.len(), CALL_KEYS_MAX)?;
-                    keys.iter().try_for_each(Key::check)
+                    keys.iter().try_for_each(EntryKey::check)
                 }
                 Query::Keys { prefix, after } => {
-                    after.iter().chain([prefix]).try_for_each(Key::check)
+                    after.iter().chain([prefix]).try_for_each(EntryKey::check)
                 }
                 Query::Secrets => Ok(()),
             },
@@ -296,9 +299,9 @@ mod tests {
     #[test]
     fn largest_call_fits_a_message() {
         let bucket = "b".repeat(BUCKET_BYTES_MAX);
-        let key = Key::in_bucket(Some(&bucket), "k".repeat(KEY_BYTES_MAX));
+        let key = EntryKey::in_bucket(Some(&bucket), "k".repeat(KEY_BYTES_MAX));
         let value = Change::Set(vec![0; 3 << 10].into());
-        let call = Call::Write(Write {
+        let call = StoreCall::Write(Write {
             conditions: vec![(key.clone(), u64::MAX); CALL_KEYS_MAX],
             changes: vec![(key, value); CALL_KEYS_MAX],
             ..Write::default()
@@ -314,8 +317,8 @@ mod tests {
 
     #[test]
     fn any_call_that_names_a_secret_needs_the_owner() {
-        let secret = || Key::secret("token".to_owned());
-        let read = |query| Call::Read {
+        let secret = || EntryKey::secret("token".to_owned());
+        let read = |query| StoreCall::Read {
             query,
             age: Age::Local,
             after: 0,
@@ -327,7 +330,7 @@ mod tests {
                 prefix: secret(),
                 after: None,
             }),
-            Call::Write(Write {
+            StoreCall::Write(Write {
                 conditions: vec![(secret(), 1)],
                 ..Write::default()
             }),

@@ -34,7 +34,7 @@ pub fn https_client(roots: Option<&Path>) -> io::Result<TlsConnector> {
     Ok(Arc::new(config).into())
 }
 
-fn read_roots(path: &Path) -> io::Result<RootCertStore> {
+pub(crate) fn read_roots(path: &Path) -> io::Result<RootCertStore> {
     let pem = read_pem(path)?;
 
     let mut roots = RootCertStore::empty();

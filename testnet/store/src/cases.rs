@@ -9,8 +9,8 @@ use opus_ipc::message::{
 use tokio::time::sleep;
 
 use crate::{
-    World,
-    drawn::{Failure, run_seed},
+    StoreWorld,
+    drawn::{SeedFailure, run_seed},
     run,
     world::peer,
 };
@@ -23,18 +23,20 @@ fn check_seeds(seeds: impl Iterator<Item = u64>) {
     for seed in seeds {
         match run_seed(seed, 0) {
             Ok(calls) => assert!(calls >= 20, "seed {seed}: only {calls} calls"),
-            Err(Failure::NotLinearizable(events)) => panic!("seed {seed}: wrong history\n{events}"),
-            Err(Failure::NoRecovery(events)) => panic!("seed {seed}: no recovery\n{events}"),
+            Err(SeedFailure::NotLinearizable(events)) => {
+                panic!("seed {seed}: wrong history\n{events}")
+            }
+            Err(SeedFailure::NoRecovery(events)) => panic!("seed {seed}: no recovery\n{events}"),
         }
     }
 }
 
-async fn follower(world: &World) -> u32 {
+async fn follower(world: &StoreWorld) -> u32 {
     let leader = world.leader().await.unwrap();
     HOSTS.into_iter().find(|&host| host != leader).unwrap()
 }
 
-async fn set_many(world: &World, keys: std::ops::Range<u32>, bytes: usize) {
+async fn set_many(world: &StoreWorld, keys: std::ops::Range<u32>, bytes: usize) {
     let set = |number| StateOp::Set {
         key: format!("{number:05}"),
         value: vec![b'x'; bytes].into(),
@@ -46,7 +48,7 @@ async fn set_many(world: &World, keys: std::ops::Range<u32>, bytes: usize) {
         .unwrap();
 }
 
-async fn local_value(world: &World, node: u32, key: &str) -> Option<bytes::Bytes> {
+async fn local_value(world: &StoreWorld, node: u32, key: &str) -> Option<bytes::Bytes> {
     let mut params = StateGet::new("", vec![key.to_owned()]);
     params.local = true;
     let values = world
@@ -73,7 +75,7 @@ fn five_hundred_seeds_leave_linearizable_histories() {
 fn checker_finds_planted_stale_reads() {
     let result = run_seed(1, 2_000);
     assert!(
-        matches!(result, Err(Failure::NotLinearizable(_))),
+        matches!(result, Err(SeedFailure::NotLinearizable(_))),
         "{result:?}"
     );
 }

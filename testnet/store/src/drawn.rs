@@ -10,8 +10,8 @@ use opus_ipc::message::{
 use tokio::time::sleep;
 
 use crate::{
-    history::{Call, History},
-    world::{World, lock, run},
+    history::{History, RecordedCall},
+    world::{StoreWorld, lock, run},
 };
 
 const NODES: u32 = 6;
@@ -24,14 +24,14 @@ const QUOTA_BYTES: u64 = 4 << 10;
 
 /// Why a run has failed, with its events.
 #[derive(Debug)]
-pub enum Failure {
+pub enum SeedFailure {
     NotLinearizable(String),
     NoRecovery(String),
 }
 
 /// Runs one seed, and returns the number of judged calls. Reads are judged as strong ones, so a
 /// `staleness_ms` other than 0 plants a fault.
-pub fn run_seed(seed: u64, staleness_ms: u64) -> Result<usize, Failure> {
+pub fn run_seed(seed: u64, staleness_ms: u64) -> Result<usize, SeedFailure> {
     run(seed, NODES, async |world| {
         world.set_links(Duration::from_millis(world.draw(1..40)), 0);
         world
@@ -48,18 +48,18 @@ pub fn run_seed(seed: u64, staleness_ms: u64) -> Result<usize, Failure> {
         let has_recovered = world.settle(RECOVERY_TIME).await && read_all(&world, &history).await;
 
         if !history.is_linearizable() {
-            Err(Failure::NotLinearizable(format!("{world:?}")))
+            Err(SeedFailure::NotLinearizable(format!("{world:?}")))
         } else if has_recovered {
             Ok(history.len())
         } else {
             let view = world.call(0, async |caller| Ok(caller.show().await)).await;
-            Err(Failure::NoRecovery(format!("{world:?}\n{view:?}")))
+            Err(SeedFailure::NoRecovery(format!("{world:?}\n{view:?}")))
         }
     })
 }
 
 /// Every host must have every acknowledged write.
-async fn read_all(world: &World, history: &History) -> bool {
+async fn read_all(world: &StoreWorld, history: &History) -> bool {
     sleep(Duration::from_secs(3)).await;
     for node in world.hosts() {
         for key in KEYS {
@@ -71,7 +71,7 @@ async fn read_all(world: &World, history: &History) -> bool {
     true
 }
 
-async fn run_client(world: &World, history: &History, node: u32, end: Duration) {
+async fn run_client(world: &StoreWorld, history: &History, node: u32, end: Duration) {
     while world.elapsed() < end {
         sleep(Duration::from_millis(world.draw(1..800))).await;
         let key = KEYS[draw_index(world, KEYS.len())];
@@ -84,7 +84,12 @@ async fn run_client(world: &World, history: &History, node: u32, end: Duration) 
     }
 }
 
-async fn get(world: &World, history: &History, node: u32, key: &str) -> Result<(i64, u64), Fault> {
+async fn get(
+    world: &StoreWorld,
+    history: &History,
+    node: u32,
+    key: &str,
+) -> Result<(i64, u64), Fault> {
     let begun_at = history.now();
     let number = |stored: StateValue| {
         let number = String::from_utf8_lossy(&stored.value).parse();
@@ -92,11 +97,11 @@ async fn get(world: &World, history: &History, node: u32, key: &str) -> Result<(
     };
 
     let (seen, rev) = world.get(node, key).await?.map_or((0, 0), number);
-    history.record(key, begun_at, Call::Get { seen });
+    history.record(key, begun_at, RecordedCall::Get { seen });
     Ok((seen, rev))
 }
 
-async fn add(world: &World, history: &History, node: u32, key: &str) {
+async fn add(world: &StoreWorld, history: &History, node: u32, key: &str) {
     let (begun_at, amount) = (history.now(), draw_amount(world));
     let sum = match world.add(node, key, amount).await {
         Ok(sum) => Some(sum),
@@ -104,10 +109,10 @@ async fn add(world: &World, history: &History, node: u32, key: &str) {
         // Such a write must have no effect, or a later read has no explanation.
         Err(_) => return,
     };
-    history.record(key, begun_at, Call::Add { amount, sum });
+    history.record(key, begun_at, RecordedCall::Add { amount, sum });
 }
 
-async fn swap(world: &World, history: &History, node: u32, key: &str) {
+async fn swap(world: &StoreWorld, history: &History, node: u32, key: &str) {
     let Ok((old, rev)) = get(world, history, node, key).await else {
         return;
     };
@@ -129,10 +134,10 @@ async fn swap(world: &World, history: &History, node: u32, key: &str) {
         Err(Code::Deadline) => None,
         Err(_) => return,
     };
-    history.record(key, begun_at, Call::Swap { old, new, has_won });
+    history.record(key, begun_at, RecordedCall::Swap { old, new, has_won });
 }
 
-async fn inject_faults(world: &std::sync::Arc<World>, end: Duration) {
+async fn inject_faults(world: &std::sync::Arc<StoreWorld>, end: Duration) {
     while world.elapsed() < end {
         let hosts = world.hosts();
         let host = hosts[draw_index(world, hosts.len())];
@@ -174,7 +179,7 @@ async fn inject_faults(world: &std::sync::Arc<World>, end: Duration) {
     repair(world);
 }
 
-fn repair(world: &std::sync::Arc<World>) {
+fn repair(world: &std::sync::Arc<StoreWorld>) {
     world.note("repair");
     world.heal();
     for node in 0..NODES {
@@ -185,7 +190,7 @@ fn repair(world: &std::sync::Arc<World>) {
 }
 
 /// Three to five nodes.
-fn draw_hosts(world: &World) -> Vec<u32> {
+fn draw_hosts(world: &StoreWorld) -> Vec<u32> {
     let mut hosts: Vec<u32> = (0..NODES).collect();
     for _ in 0..[3, 3, 3, 2, 1][draw_index(world, 5)] {
         hosts.remove(draw_index(world, hosts.len()));
@@ -193,15 +198,15 @@ fn draw_hosts(world: &World) -> Vec<u32> {
     hosts
 }
 
-fn draw_node(world: &World) -> u32 {
+fn draw_node(world: &StoreWorld) -> u32 {
     u32::try_from(world.draw(0..NODES.into())).expect("it is below a u32")
 }
 
-fn draw_index(world: &World, count: usize) -> usize {
+fn draw_index(world: &StoreWorld, count: usize) -> usize {
     usize::try_from(world.draw(0..count as u64)).expect("it is below a usize")
 }
 
 /// Different amounts tell which of the unanswered writes has taken effect.
-fn draw_amount(world: &World) -> i64 {
+fn draw_amount(world: &StoreWorld) -> i64 {
     world.draw(1..1_000_000).cast_signed()
 }

@@ -14,7 +14,7 @@ use crate::world::lock;
 
 /// A call on one number, which starts at 0. A result is `None` if it is unknown.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Call {
+pub(crate) enum RecordedCall {
     Get {
         seen: i64,
     },
@@ -48,10 +48,10 @@ impl History {
     }
 
     /// Records a call that ends now. One with an unknown result may take effect at any later time.
-    pub(crate) fn record(&self, key: &str, begun_at: i64, call: Call) {
+    pub(crate) fn record(&self, key: &str, begun_at: i64, call: RecordedCall) {
         let is_open = matches!(
             call,
-            Call::Add { sum: None, .. } | Call::Swap { has_won: None, .. }
+            RecordedCall::Add { sum: None, .. } | RecordedCall::Swap { has_won: None, .. }
         );
         let operation = Operation {
             client_id: None,
@@ -79,20 +79,20 @@ impl History {
 
 impl Model for Number {
     type State = i64;
-    type Op = Call;
+    type Op = RecordedCall;
     type Metadata = ();
 
     fn init() -> i64 {
         0
     }
 
-    fn step(&value: &i64, call: &Call) -> (bool, i64) {
+    fn step(&value: &i64, call: &RecordedCall) -> (bool, i64) {
         match *call {
-            Call::Get { seen } => (seen == value, value),
-            Call::Add { amount, sum } => {
+            RecordedCall::Get { seen } => (seen == value, value),
+            RecordedCall::Add { amount, sum } => {
                 (sum.is_none_or(|sum| sum == value + amount), value + amount)
             }
-            Call::Swap { old, new, has_won } => {
+            RecordedCall::Swap { old, new, has_won } => {
                 let wins = old == value;
                 (
                     has_won.is_none_or(|has_won| has_won == wins),

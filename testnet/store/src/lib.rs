@@ -1,6 +1,6 @@
 //! The lab of replicated stores: the code of [`opus_store`] on a paused clock.
 //!
-//! A [`World`] has nodes, links that lose and delay messages, and disks that drop what was not
+//! A [`StoreWorld`] has nodes, links that lose and delay messages, and disks that drop what was not
 //! synced. [`drawn`] applies random faults to it, and `porcupine-rs` judges the history.
 //!
 //! Limitations: there is no libp2p here. The cases of `opus-testnet internet` cover real links.
@@ -14,4 +14,4 @@ mod node;
 pub mod sweep;
 mod world;
 
-pub use self::world::{World, run};
+pub use self::world::{StoreWorld, run};

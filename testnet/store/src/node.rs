@@ -9,17 +9,17 @@ use std::{
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use opus_core::{NodeId, OverlayId};
-use opus_store::{Environment, Lane, LinkError, StoreFile, StoreId};
+use opus_store::{Environment, LinkError, StoreFile, StoreId, StoreLane};
 use tokio::time::{Instant, sleep};
 
 use crate::{
     disk::{MemoryFile, OpenFile, Supply},
-    world::{Files, World, lock},
+    world::{Files, StoreWorld, lock},
 };
 
 pub(crate) struct NodeRun {
     pub(crate) index: u32,
-    pub(crate) world: Weak<World>,
+    pub(crate) world: Weak<StoreWorld>,
     pub(crate) files: Arc<Mutex<Files>>,
     pub(crate) supply: Arc<Supply>,
     pub(crate) started_at: Instant,
@@ -36,7 +36,7 @@ impl NodeRun {
         }
     }
 
-    fn powered_world(&self) -> io::Result<Arc<World>> {
+    fn powered_world(&self) -> io::Result<Arc<StoreWorld>> {
         let world = self
             .world
             .upgrade()
@@ -71,7 +71,7 @@ impl Environment for NodeRun {
     fn send(
         &self,
         peer: NodeId,
-        lane: Lane,
+        lane: StoreLane,
         request: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
         match self.powered_world() {

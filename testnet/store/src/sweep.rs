@@ -6,7 +6,7 @@ use futures::future::join_all;
 use opus_ipc::message::state::{StateCommit, StateGet, StateOp};
 use tokio::time::sleep;
 
-use crate::world::{World, run};
+use crate::world::{StoreWorld, run};
 
 /// The round trip between any two hosts.
 pub const ROUND_TRIP: Duration = Duration::from_millis(40);
@@ -97,7 +97,7 @@ pub fn measure(seed: u64, hosts: u32, staleness: Duration, periods: u32) -> Meas
     })
 }
 
-async fn cut_off(world: &World, host: u32, starts: Vec<Duration>) {
+async fn cut_off(world: &StoreWorld, host: u32, starts: Vec<Duration>) {
     for start in starts {
         sleep(start).await;
         world.isolate(host);
@@ -107,7 +107,7 @@ async fn cut_off(world: &World, host: u32, starts: Vec<Duration>) {
     }
 }
 
-async fn use_store(world: &World, host: u32, is_write: bool, end: Duration) -> Tally {
+async fn use_store(world: &StoreWorld, host: u32, is_write: bool, end: Duration) -> Tally {
     let interval = if is_write {
         WRITE_INTERVAL
     } else {

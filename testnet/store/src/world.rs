@@ -11,14 +11,14 @@ use std::{
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use opus_apps::{
-    AppKind, PeerName, Permit, PermitClaim, Spec, State, StateRight, owner_of, store_name,
+    AppKind, PeerName, Permit, PermitClaim, Spec, StateRight, StateTable, owner_of, store_name,
 };
 use opus_core::NodeId;
 use opus_ipc::message::{
     Code, Fault,
     state::{StateCommit, StateGet, StateOp, StateValue, StateView},
 };
-use opus_store::{Caller, Lane, LinkError, StoreApp, StoreId, Stores};
+use opus_store::{Caller, LinkError, StoreApp, StoreId, StoreLane, Stores};
 use rand::{RngExt, SeedableRng};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -36,9 +36,9 @@ const LINK_TIMEOUT: Duration = Duration::from_millis(2_500);
 const SPEC_DELAY_MS: Range<u64> = 200..600;
 
 /// Nodes are numbered from 0, which is the owner's.
-pub struct World {
+pub struct StoreWorld {
     rng: Mutex<Xoshiro256PlusPlus>,
-    nodes: Vec<Mutex<Node>>,
+    nodes: Vec<Mutex<LabNode>>,
     links: Mutex<LinkState>,
     app: Mutex<Option<Arc<StoreApp>>>,
     notes: Mutex<Vec<String>>,
@@ -46,7 +46,7 @@ pub struct World {
 }
 
 #[derive(Default)]
-struct Node {
+struct LabNode {
     files: Arc<Mutex<Files>>,
     supply: Arc<Supply>,
     stores: Option<Arc<Stores>>,
@@ -65,18 +65,18 @@ struct LinkState {
     /// Sender and recipient.
     cut: BTreeSet<(u32, u32)>,
     isolated: BTreeSet<u32>,
-    last_arrivals: BTreeMap<(u32, u32, Lane), Instant>,
+    last_arrivals: BTreeMap<(u32, u32, StoreLane), Instant>,
 }
 
 /// Runs `test` on a paused clock, in a world of `nodes` running nodes.
-pub fn run<T>(seed: u64, nodes: u32, test: impl AsyncFnOnce(Arc<World>) -> T) -> T {
+pub fn run<T>(seed: u64, nodes: u32, test: impl AsyncFnOnce(Arc<StoreWorld>) -> T) -> T {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_time().start_paused(true).build();
 
     runtime
         .expect("it needs no system resources")
         .block_on(async {
-            let world = Arc::new(World {
+            let world = Arc::new(StoreWorld {
                 rng: Mutex::new(Xoshiro256PlusPlus::seed_from_u64(seed)),
                 nodes: (0..nodes).map(|_| Mutex::default()).collect(),
                 links: Mutex::default(),
@@ -89,7 +89,7 @@ pub fn run<T>(seed: u64, nodes: u32, test: impl AsyncFnOnce(Arc<World>) -> T) ->
         })
 }
 
-impl World {
+impl StoreWorld {
     /// Sets the delay in each direction, and the messages that break their link.
     pub fn set_links(&self, delay: Duration, loss_per_mille: u64) {
         let mut links = lock(&self.links);
@@ -162,7 +162,7 @@ impl World {
 
     /// Founds the store at node 0, and deploys it. Returns once all `hosts` vote.
     pub async fn create(&self, hosts: &[u32], staleness_ms: Option<u64>, bytes_max: u64) {
-        let table = State {
+        let table = StateTable {
             generation: 1,
             group: 1,
             hosts: hosts.iter().copied().map(peer).collect(),
@@ -318,7 +318,7 @@ impl World {
         self: Arc<Self>,
         from: u32,
         to: NodeId,
-        lane: Lane,
+        lane: StoreLane,
         request: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
         let to = (0..self.node_count()).find(|&node| peer(node).0 == to);
@@ -345,7 +345,7 @@ impl World {
     }
 
     /// `None`: the message is lost.
-    fn arrival(&self, from: u32, to: u32, lane: Lane) -> Option<Instant> {
+    fn arrival(&self, from: u32, to: u32, lane: StoreLane) -> Option<Instant> {
         let mut links = lock(&self.links);
         let mut delay = links.delay;
         let is_isolated = links.isolated.contains(&from) || links.isolated.contains(&to);
@@ -365,7 +365,7 @@ impl World {
         Some(*last)
     }
 
-    fn amend(&self, change: impl FnOnce(&mut State)) {
+    fn amend(&self, change: impl FnOnce(&mut StateTable)) {
         let app = self.app();
         let mut table = app.table.clone();
         change(&mut table);
@@ -387,18 +387,18 @@ impl World {
             .filter(|_| !node.supply.is_off.is_cancelled())
     }
 
-    fn node(&self, index: u32) -> MutexGuard<'_, Node> {
+    fn node(&self, index: u32) -> MutexGuard<'_, LabNode> {
         lock(&self.nodes[index as usize])
     }
 }
 
-impl fmt::Debug for World {
+impl fmt::Debug for StoreWorld {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&lock(&self.notes).join("\n"))
     }
 }
 
-fn app_with(table: State, version: u64) -> Arc<StoreApp> {
+fn app_with(table: StateTable, version: u64) -> Arc<StoreApp> {
     let mut spec = Spec::new(APP_NAME, AppKind::Service, version).expect("the name is valid");
     spec.state = Some(Box::new(table));
     Arc::new(StoreApp::after(None, owner_of(&OWNER_SECRET), spec).expect("it has a table"))

@@ -84,8 +84,6 @@ pub(crate) struct ProbeReply {
 pub(crate) struct MonitoredLink {
     pairs: Pairs,
     losses: Losses,
-    /// Start of `losses`. Outcomes of earlier sends arrive for seconds, and do not count.
-    losses_since: Time,
     delays: Delays,
     /// Cached quantiles of `delays`.
     rtt: Option<Quantiles>,
@@ -154,8 +152,7 @@ impl MonitoredLink {
         // Open pairs are part of it: they had too little slack, and one lost pair in a fresh
         // history would mean an outage above 0.1 % for minutes.
         if sample.is_some() && (self.transport.is_none() || self.losses.is_mended()) {
-            self.losses = Losses::default();
-            self.losses_since = now;
+            self.losses = Losses::starting_at(now);
         }
 
         self.transport = sample.map(|sample| TransportHistory::after(self.transport, sample));
@@ -225,7 +222,7 @@ impl MonitoredLink {
         if acks.sent == 0 {
             return;
         }
-        if sent_at >= self.losses_since {
+        if self.losses.covers(sent_at) {
             self.losses.count_acks(now, acks, prior);
         }
         let sent_at = sent_at.min(now);
@@ -257,7 +254,7 @@ impl MonitoredLink {
     pub(crate) fn settle(&mut self, now: Time, clock: SharedClock) {
         while let Some(outcome) = self.pairs.next_outcome(now) {
             let [first, second] = outcome.through;
-            if outcome.sent_at >= self.losses_since {
+            if self.losses.covers(outcome.sent_at) {
                 self.losses.count_pair(now, first, second);
             }
             self.slots.note(clock.slot(outcome.sent_at), first);

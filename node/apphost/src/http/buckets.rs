@@ -29,7 +29,7 @@ pub(super) struct Buckets {
     calls: StoreCalls,
     /// Whether the node has said that the application has no store.
     lacks_store: bool,
-    cursors: VecDeque<Cursor>,
+    cursors: VecDeque<KeyCursor>,
     snapshot_bytes: Arc<Semaphore>,
 }
 
@@ -55,7 +55,7 @@ pub(super) struct NumberedPage {
 }
 
 /// The key for which a numeric cursor stands.
-struct Cursor {
+struct KeyCursor {
     bucket: Bucket,
     number: u64,
     key: String,
@@ -218,7 +218,7 @@ impl Buckets {
             if self.cursors.len() == CURSORS_MAX {
                 self.cursors.pop_front();
             }
-            self.cursors.push_back(Cursor {
+            self.cursors.push_back(KeyCursor {
                 bucket: bucket.clone(),
                 number,
                 key: key.clone(),

@@ -33,7 +33,7 @@ enum Purpose {
 
 /// A program's connection, and the node that serves it.
 #[derive(Clone, Copy)]
-struct Program<'a> {
+struct CallingProgram<'a> {
     ctx: &'a ServiceCtx,
     conn: &'a Conn,
 }
@@ -44,7 +44,7 @@ struct Program<'a> {
     reason = "`Extended` is non-exhaustive"
 )]
 pub(super) async fn dispatch(ctx: &ServiceCtx, conn: &Conn, request: Extended) {
-    let program = Program { ctx, conn };
+    let program = CallingProgram { ctx, conn };
     macro_rules! call {
         ($params:ident, $purpose:ident, |$caller:ident| $call:expr) => {
             match program
@@ -86,7 +86,7 @@ pub(super) async fn dispatch(ctx: &ServiceCtx, conn: &Conn, request: Extended) {
     }
 }
 
-impl<'a> Program<'a> {
+impl<'a> CallingProgram<'a> {
     async fn export(self, params: StateExport) -> Result<StatePage, Fault> {
         let from = params
             .from

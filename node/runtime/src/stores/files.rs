@@ -260,7 +260,7 @@ fn has_extension(path: &Path, extension: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use opus_apps::{AppKind, PeerName, Spec, State};
+    use opus_apps::{AppKind, PeerName, Spec, StateTable};
     use opus_core::NodeId;
 
     use super::*;
@@ -268,7 +268,7 @@ mod tests {
     fn app() -> Arc<StoreApp> {
         let node = PeerName(NodeId::from_index(1));
         let mut spec = Spec::new("api", AppKind::Service, 1).unwrap();
-        spec.state = Some(Box::new(State {
+        spec.state = Some(Box::new(StateTable {
             generation: 1,
             group: 5,
             hosts: vec![node],

@@ -1,6 +1,6 @@
 //! Serves the substreams that other nodes open to this node's stores.
 //!
-//! Nodes that a local copy's spec names have limits of their own, so that no stranger can delay them.
+//! Nodes that a local copy's spec names have limits of their own, so no stranger can delay them.
 
 use std::{collections::BTreeMap, io, pin::pin, sync::Arc, time::Duration};
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::{AsyncReadExt, FutureExt, StreamExt, future::BoxFuture, io::BufReader, stream};
 use libp2p::Stream;
 use opus_core::NodeId;
-use opus_store::{Lane, LinkError};
+use opus_store::{LinkError, StoreLane};
 use opus_transport::task::{lock, spawn};
 use opus_tunnel::Carrier;
 use tokio::{
@@ -24,12 +24,13 @@ use crate::runtime::Handle;
 const REQUESTS_MAX: usize = 1_024;
 /// Frames that wait for the substream.
 const FRAMES_MAX: usize = 16;
-/// Requests wait this long for a new link. Later ones fail at once, and so certainly have no effect.
+/// Requests wait this long for a new link. Later ones fail at once, and so surely have no effect.
 const OPEN_PATIENCE: Duration = Duration::from_millis(1_500);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between two looks for a connection.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// After this time without a connection, only every fiftieth look dials. A host that returns dials too.
+/// After this time without a connection, only every fiftieth look dials. A host that returns dials
+/// too.
 const EAGER_TIME: Duration = Duration::from_secs(60);
 const LAZY_LOOKS: u32 = 50;
 /// Time after which a peer without the protocol is asked again.
@@ -44,7 +45,7 @@ type ReplySender = oneshot::Sender<Result<Bytes, LinkError>>;
 pub(super) struct Links {
     handle: Handle,
     /// Bounded by the hosts of the stores in use.
-    open: Mutex<BTreeMap<(NodeId, Lane), mpsc::Sender<Request>>>,
+    open: Mutex<BTreeMap<(NodeId, StoreLane), mpsc::Sender<Request>>>,
 }
 
 #[derive(Debug)]
@@ -53,10 +54,10 @@ struct Request {
     reply: ReplySender,
 }
 
-struct Link {
+struct LaneLink {
     handle: Handle,
     peer: NodeId,
-    lane: Lane,
+    lane: StoreLane,
     requests: mpsc::Receiver<Request>,
     used_at: Instant,
 }
@@ -75,7 +76,7 @@ impl Links {
     pub(super) fn send(
         &self,
         peer: NodeId,
-        lane: Lane,
+        lane: StoreLane,
         message: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
         let mut open = lock(&self.open);
@@ -95,9 +96,9 @@ impl Links {
             .boxed()
     }
 
-    fn start(&self, peer: NodeId, lane: Lane) -> mpsc::Sender<Request> {
+    fn start(&self, peer: NodeId, lane: StoreLane) -> mpsc::Sender<Request> {
         let (sender, requests) = mpsc::channel(REQUESTS_MAX);
-        let link = Link {
+        let link = LaneLink {
             handle: self.handle.clone(),
             peer,
             lane,
@@ -110,7 +111,7 @@ impl Links {
     }
 }
 
-impl Link {
+impl LaneLink {
     async fn run(mut self) {
         while self.used_at.elapsed() < IDLE_TIME {
             let opened = tokio::select! {
@@ -207,12 +208,12 @@ impl Link {
 }
 
 /// Time without a reply after which a substream counts as broken.
-const fn silence_max(lane: Lane) -> Duration {
+const fn silence_max(lane: StoreLane) -> Duration {
     Duration::from_millis(match lane {
-        Lane::Urgent => 2_500,
-        Lane::Calls => 8_000,
+        StoreLane::Urgent => 2_500,
+        StoreLane::Calls => 8_000,
         // Installing a large snapshot takes long. The urgent lane notices a dead connection.
-        Lane::Log => 90_000,
+        StoreLane::Log => 90_000,
     })
 }
 

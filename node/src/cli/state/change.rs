@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use opus_apps::{Access, Allowed, PeerName, Spec, State};
+use opus_apps::{Access, Allowed, PeerName, Spec, StateTable};
 use opus_ipc::{
     Code,
     client::{CallError, Client},
@@ -121,7 +121,7 @@ impl<'a> StoreChange<'a> {
     }
 
     /// Returns the table in force. Errors: it is not the wanted one, since another command won.
-    pub(in crate::cli) fn table_in_force(&self, app: &OwnedApp) -> Result<State, Failure> {
+    pub(in crate::cli) fn table_in_force(&self, app: &OwnedApp) -> Result<StateTable, Failure> {
         let deed = match app.spec.state.as_deref() {
             _ if app.spec.retired => "retired",
             None => "dropped the table [state] of",
@@ -174,7 +174,7 @@ impl<'a> StoreChange<'a> {
     }
 
     /// Returns the table that the store has reached.
-    async fn settle(&self, app: &mut OwnedApp) -> Result<State, Failure> {
+    async fn settle(&self, app: &mut OwnedApp) -> Result<StateTable, Failure> {
         let (mut progressed, mut shown) = (Instant::now(), Instant::now());
         let mut least = Distance::UNKNOWN;
         loop {
@@ -305,16 +305,16 @@ async fn view_of(
 }
 
 /// The leader may still follow an earlier table, for which it reports `settled`.
-fn is_settled(view: &StateView, table: &State) -> bool {
+fn is_settled(view: &StateView, table: &StateTable) -> bool {
     view.settled && is_same_target(&table_of(view, table.node), table)
 }
 
-pub(super) fn table_of(view: &StateView, node: PeerName) -> State {
+pub(super) fn table_of(view: &StateView, node: PeerName) -> StateTable {
     let nodes = |is_leaving| {
         let hosts = view.hosts.iter().filter(|host| host.leaving == is_leaving);
         hosts.filter_map(|host| host.node.parse().ok()).collect()
     };
-    State {
+    StateTable {
         generation: view.generation,
         group: view.group,
         hosts: nodes(false),

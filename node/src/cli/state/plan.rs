@@ -3,7 +3,7 @@
 //! A spec may change between any two steps of a command, so a plan applies to whichever table is in
 //! force. Only a restore replaces the group of a table, and `former` only grows here.
 
-use opus_apps::{PeerName, STATE_BYTES_DEFAULT, STATE_HOSTS_MAX, State};
+use opus_apps::{PeerName, STATE_BYTES_DEFAULT, STATE_HOSTS_MAX, StateTable};
 
 use super::args::StoreOptions;
 use crate::cli::exit::Failure;
@@ -28,7 +28,7 @@ pub(in crate::cli) struct StoreWishes {
 pub(super) struct StorePlan {
     pub(super) kind: PlanKind,
     /// The table in force, or the first one of a new group.
-    pub(super) base: State,
+    pub(super) base: StateTable,
     pub(super) wishes: StoreWishes,
     /// The node at which the command runs.
     pub(super) node: PeerName,
@@ -70,7 +70,7 @@ impl StoreWishes {
 
 impl StorePlan {
     /// Continues the group of `table`.
-    pub(super) const fn continuing(table: State, wishes: StoreWishes, node: PeerName) -> Self {
+    pub(super) const fn continuing(table: StateTable, wishes: StoreWishes, node: PeerName) -> Self {
         Self {
             kind: PlanKind::Continue,
             base: table,
@@ -86,7 +86,7 @@ impl StorePlan {
         wishes: StoreWishes,
         node: PeerName,
     ) -> Self {
-        let base = State {
+        let base = StateTable {
             generation,
             group,
             hosts: vec![node],
@@ -104,7 +104,7 @@ impl StorePlan {
     }
 
     /// Returns the table that follows `present`.
-    pub(super) fn next(&self, present: Option<&State>) -> State {
+    pub(super) fn next(&self, present: Option<&StateTable>) -> StateTable {
         let Some(present) = present else {
             return self.with_wishes(&self.base);
         };
@@ -119,15 +119,15 @@ impl StorePlan {
     }
 
     /// Whether `next` asks a node for something that it has not yet agreed to.
-    pub(super) fn needs_consent(&self, next: &State) -> bool {
+    pub(super) fn needs_consent(&self, next: &StateTable) -> bool {
         self.kind != PlanKind::Continue
             || next.bytes_max > self.base.bytes_max
             || next.hosts.iter().any(|host| !self.base.has_host(host.0))
     }
 
-    fn with_wishes(&self, table: &State) -> State {
+    fn with_wishes(&self, table: &StateTable) -> StateTable {
         let wishes = &self.wishes;
-        let mut next = State {
+        let mut next = StateTable {
             node: self.node,
             bytes_max: wishes.bytes_max.unwrap_or(table.bytes_max),
             ..table.clone()
@@ -148,7 +148,7 @@ impl StorePlan {
 }
 
 /// Whether two tables ask the same of a store.
-pub(super) fn is_same_target(one: &State, other: &State) -> bool {
+pub(super) fn is_same_target(one: &StateTable, other: &StateTable) -> bool {
     one.group == other.group
         && is_same_set(&one.hosts, &other.hosts)
         && one.staleness_ms == other.staleness_ms
@@ -180,7 +180,7 @@ mod tests {
         }
     }
 
-    fn founded(group: u64, hosts: &[u8]) -> State {
+    fn founded(group: u64, hosts: &[u8]) -> StateTable {
         StorePlan::founding(1, group, at(hosts), ME).next(None)
     }
 

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use opus_apps::State;
+use opus_apps::StateTable;
 use opus_config::units;
 use opus_ipc::message::state::{StateHost, StateShow, StateView};
 use opus_runtime::page::words::count;
@@ -32,7 +32,7 @@ pub(super) async fn show(
 }
 
 /// Writes the table `[state]` of a spec.
-pub(in crate::cli) fn show_table(to: &mut dyn Write, table: &State) -> io::Result<()> {
+pub(in crate::cli) fn show_table(to: &mut dyn Write, table: &StateTable) -> io::Result<()> {
     writeln!(
         to,
         "  store    generation {}, up to {}, staleness {}",

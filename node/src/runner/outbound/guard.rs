@@ -53,7 +53,7 @@ const SITE_PREFIX_BITS: u8 = 56;
 
 /// The server that a component names.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Server {
+pub(super) struct NamedServer {
     /// A DNS name in lower case, or an IP address in its shortest form, without brackets.
     pub(super) host: String,
     pub(super) port: u16,
@@ -103,7 +103,7 @@ pub(super) enum Refusal {
     Premises,
 }
 
-impl Server {
+impl NamedServer {
     pub(super) fn new(host: &str, port: u16) -> Self {
         let bare = host
             .strip_prefix('[')
@@ -128,7 +128,7 @@ impl Server {
     }
 }
 
-impl fmt::Display for Server {
+impl fmt::Display for NamedServer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { host, port } = self;
         if host.contains(':') {
@@ -141,8 +141,11 @@ impl fmt::Display for Server {
 
 impl Policy {
     /// Decides whether the node may look `server` up.
-    pub(super) fn check(&self, server: &Server) -> Result<(), Refusal> {
-        let mut allowed = self.allow.iter().filter_map(|entry| Server::parse(entry));
+    pub(super) fn check(&self, server: &NamedServer) -> Result<(), Refusal> {
+        let mut allowed = self
+            .allow
+            .iter()
+            .filter_map(|entry| NamedServer::parse(entry));
         if !allowed.any(|entry| entry == *server) {
             return Err(Refusal::NotAllowed);
         }
@@ -306,7 +309,7 @@ mod tests {
                 scope,
                 is_own,
             };
-            let server = Server::new(host, port);
+            let server = NamedServer::new(host, port);
             assert_eq!(policy.check(&server), expected, "{server}");
         }
     }

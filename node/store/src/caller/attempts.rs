@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{Caller, PATIENCE, short_name};
 use crate::{
-    environment::{Lane, lock},
+    environment::{StoreLane, lock},
     transport::request,
-    wire::{Answer, Ask, Call, Reply},
+    wire::{Answer, Ask, Reply, StoreCall},
 };
 
 /// Time after which the next host is asked as well.
@@ -40,7 +40,7 @@ pub(super) struct Failures {
 impl Caller<'_> {
     pub(super) async fn attempt(
         &self,
-        call: &Call,
+        call: &StoreCall,
         hosts: &[NodeId],
     ) -> Result<Answered, Failures> {
         let bytes = u32::try_from(call.bytes()).unwrap_or(u32::MAX);
@@ -95,14 +95,14 @@ impl Caller<'_> {
         }
     }
 
-    fn ask(&self, host: NodeId, call: &Call) -> BoxFuture<'_, Reply> {
+    fn ask(&self, host: NodeId, call: &StoreCall) -> BoxFuture<'_, Reply> {
         let env = &*self.stores.env;
         if host == env.me() {
             return self.stores.attempt(host, self.store, call.clone()).boxed();
         }
 
         let ask = Ask::Call(self.permit.clone(), call.clone());
-        let reply = request(env, self.store, host, Lane::Calls, &ask);
+        let reply = request(env, self.store, host, StoreLane::Calls, &ask);
         let mut timing = Timing {
             caller: self,
             host,

@@ -11,7 +11,7 @@ const CALLS_MAX: usize = 1_024;
 const BYTES_MAX: usize = 8 << 20;
 
 #[derive(Debug, Default)]
-pub(crate) struct Queue(Mutex<Load>);
+pub(crate) struct CallQueue(Mutex<Load>);
 
 #[derive(Debug, Default)]
 struct Load {
@@ -22,11 +22,11 @@ struct Load {
 /// One waiting call.
 #[derive(Debug)]
 pub(crate) struct Place<'a> {
-    queue: &'a Queue,
+    queue: &'a CallQueue,
     bytes: usize,
 }
 
-impl Queue {
+impl CallQueue {
     /// Errors: `busy`.
     pub(crate) fn enter(&self, bytes: usize) -> Result<Place<'_>, Fault> {
         let mut load = lock(&self.0);
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn full_queue_refuses_until_a_call_ends() {
-        let queue = Queue::default();
+        let queue = CallQueue::default();
         let large = queue.enter(BYTES_MAX).unwrap();
         assert_eq!(queue.enter(1).unwrap_err().code, Code::Busy);
 

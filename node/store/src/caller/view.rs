@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use opus_apps::{PeerName, State};
+use opus_apps::{PeerName, StateTable};
 use opus_core::NodeId;
 use opus_ipc::message::{
     Fault,
@@ -11,10 +11,10 @@ use opus_ipc::message::{
 
 use crate::{
     environment::LinkError,
-    wire::{Role, Survey},
+    wire::{CopyRole, Survey},
 };
 
-pub(super) fn of_survey(table: &State, survey: &Survey) -> StateView {
+pub(super) fn of_survey(table: &StateTable, survey: &Survey) -> StateView {
     let states = survey
         .members
         .iter()
@@ -31,7 +31,7 @@ pub(super) fn of_survey(table: &State, survey: &Survey) -> StateView {
             }
             Some(Err(cause)) => line.problem = Some(cause.clone()),
             // The surveying host has an older spec.
-            None => role_name(Role::Joining).clone_into(&mut line.role),
+            None => role_name(CopyRole::Joining).clone_into(&mut line.role),
         }
         line
     };
@@ -53,7 +53,7 @@ pub(super) fn of_survey(table: &State, survey: &Survey) -> StateView {
 }
 
 /// The view when no host has a copy that answers.
-pub(super) fn of_silence(table: &State, causes: &BTreeMap<NodeId, Fault>) -> StateView {
+pub(super) fn of_silence(table: &StateTable, causes: &BTreeMap<NodeId, Fault>) -> StateView {
     let line = |host: &PeerName| {
         let cause = causes.get(&host.0).map(|fault| fault.msg.clone());
         down(table, host.0, cause.or(Some(LinkError::Lost.to_string())))
@@ -61,7 +61,7 @@ pub(super) fn of_silence(table: &State, causes: &BTreeMap<NodeId, Fault>) -> Sta
     of_table(table, table.hosts.iter().map(line).collect())
 }
 
-fn of_table(table: &State, hosts: Vec<StateHost>) -> StateView {
+fn of_table(table: &StateTable, hosts: Vec<StateHost>) -> StateView {
     let mut view = StateView::default();
     view.generation = table.generation;
     view.group = table.group;
@@ -71,7 +71,7 @@ fn of_table(table: &State, hosts: Vec<StateHost>) -> StateView {
     view
 }
 
-fn down(table: &State, node: NodeId, problem: Option<String>) -> StateHost {
+fn down(table: &StateTable, node: NodeId, problem: Option<String>) -> StateHost {
     let mut line = StateHost::default();
     line.node = PeerName(node).to_string();
     "down".clone_into(&mut line.role);
@@ -80,10 +80,10 @@ fn down(table: &State, node: NodeId, problem: Option<String>) -> StateHost {
     line
 }
 
-const fn role_name(role: Role) -> &'static str {
+const fn role_name(role: CopyRole) -> &'static str {
     match role {
-        Role::Leader => "leader",
-        Role::Follower => "follower",
-        Role::Joining => "joining",
+        CopyRole::Leader => "leader",
+        CopyRole::Follower => "follower",
+        CopyRole::Joining => "joining",
     }
 }

@@ -3,13 +3,13 @@
 use super::*;
 
 struct Store {
-    totals: Totals,
-    values: BTreeMap<Key, StateValue>,
+    totals: StoreTotals,
+    values: BTreeMap<EntryKey, StateValue>,
 }
 
 impl Store {
     fn new(bytes_max: u64) -> Self {
-        let mut totals = Totals::default();
+        let mut totals = StoreTotals::default();
         totals.configure(settings(1, bytes_max));
         let values = BTreeMap::new();
         Self { totals, values }
@@ -18,7 +18,7 @@ impl Store {
     fn apply(
         &mut self,
         conditions: &[(&str, u64)],
-        changes: Vec<(Key, Change)>,
+        changes: Vec<(EntryKey, Change)>,
     ) -> Result<Vec<i64>, Code> {
         let conditions = conditions.iter().map(|&(name, rev)| (key(name), rev));
         let write = Write {
@@ -28,7 +28,7 @@ impl Store {
         };
         write.check().map_err(|fault| fault.code)?;
 
-        let stored = |key: &Key| Ok(self.values.get(key).cloned());
+        let stored = |key: &EntryKey| Ok(self.values.get(key).cloned());
         let effect = decide(&write, &self.totals, stored).unwrap();
         let effect = effect.map_err(|fault| fault.code)?;
 
@@ -51,11 +51,11 @@ fn settings(version: u64, bytes_max: u64) -> Settings {
     }
 }
 
-fn key(name: &str) -> Key {
-    Key::in_bucket(None, name.to_owned())
+fn key(name: &str) -> EntryKey {
+    EntryKey::in_bucket(None, name.to_owned())
 }
 
-fn set(name: &str, bytes: usize) -> (Key, Change) {
+fn set(name: &str, bytes: usize) -> (EntryKey, Change) {
     (key(name), Change::Set(vec![b'x'; bytes].into()))
 }
 
@@ -109,7 +109,12 @@ fn limits_of_calls_and_secrets_are_exact() {
     let largest = vec![set(&long[1..], VALUE_BYTES_MAX)];
     store.apply(&[], largest).unwrap();
 
-    let secret = |number: usize| (Key::secret(number.to_string()), Change::Set(Bytes::new()));
+    let secret = |number: usize| {
+        (
+            EntryKey::secret(number.to_string()),
+            Change::Set(Bytes::new()),
+        )
+    };
     let secrets = (0..CALL_KEYS_MAX).map(secret).collect();
     store.apply(&[], secrets).unwrap();
     assert_eq!(store.apply(&[], vec![secret(999)]), Err(Code::Quota));
@@ -118,7 +123,7 @@ fn limits_of_calls_and_secrets_are_exact() {
 
 #[test]
 fn revisions_rise_across_generations() {
-    let mut totals = Totals::default();
+    let mut totals = StoreTotals::default();
     totals.configure(Settings {
         generation: 2,
         ..settings(0, 1)

@@ -9,7 +9,7 @@ use openraft::{
 };
 use opus_core::NodeId;
 
-use super::Host;
+use super::RunningCopy;
 use crate::{
     raft::{Entry, Types, Vote},
     storage::{Row, SnapshotRows, Summary},
@@ -23,7 +23,7 @@ pub(super) struct Transfer {
     number: u64,
 }
 
-impl Host {
+impl RunningCopy {
     /// Messages keep their order if their futures are first polled in that order.
     pub(crate) async fn on_raft(&self, node: NodeId, header: Header, ask: RaftAsk) -> Reply {
         if let Err(reply) = self.transport.admit(node, header) {

@@ -7,11 +7,11 @@ use opus_core::NodeId;
 use opus_ipc::message::Fault;
 use tokio::time::timeout;
 
-use super::Host;
+use super::RunningCopy;
 use crate::{
-    environment::{Lane, LinkError},
+    environment::{LinkError, StoreLane},
     raft::CopyId,
-    wire::{Answer, Ask, Role, Survey, SurveyedMember, unavailable, unexpected},
+    wire::{Answer, Ask, CopyRole, Survey, SurveyedMember, unavailable, unexpected},
 };
 
 /// A member that takes longer is shown as down.
@@ -26,7 +26,7 @@ pub(super) struct Greeting {
     is_leading: bool,
 }
 
-impl Host {
+impl RunningCopy {
     pub(crate) fn hello(&self) -> Answer {
         Answer::Hello(self.disk().id(), self.index(), self.is_leading())
     }
@@ -35,7 +35,9 @@ impl Host {
     pub(crate) async fn best_survey(&self) -> Survey {
         let of_leader = async {
             let leader = self.leader().ok().filter(|&node| node != self.env().me())?;
-            let reply = self.transport.request(leader, Lane::Urgent, &Ask::Survey);
+            let reply = self
+                .transport
+                .request(leader, StoreLane::Urgent, &Ask::Survey);
             timeout(LEADER_TIMEOUT, reply).await.ok()?.ok()
         };
 
@@ -54,11 +56,11 @@ impl Host {
         let voters: BTreeSet<CopyId> = self.raft.voter_ids().collect();
         let role = |greeting: &Greeting| {
             if greeting.is_leading {
-                Role::Leader
+                CopyRole::Leader
             } else if voters.contains(&greeting.copy) {
-                Role::Follower
+                CopyRole::Follower
             } else {
-                Role::Joining
+                CopyRole::Joining
             }
         };
         let members = nodes.into_iter().zip(greetings).map(|(node, greeting)| {
@@ -69,7 +71,8 @@ impl Host {
 
         let totals = self.summary.borrow().totals.clone();
         let hosts = totals.settings.as_ref().map(|settings| &settings.hosts);
-        let is_final = |(group, hosts): (crate::members::Group, &Vec<_>)| group.is_settled(hosts);
+        let is_final =
+            |(group, hosts): (crate::members::RaftGroup, &Vec<_>)| group.is_settled(hosts);
         Survey {
             is_settled: matches!(confirmed, Ok(Ok(_)))
                 && self.group().zip(hosts).is_some_and(is_final),
@@ -99,7 +102,7 @@ impl Host {
         let answer = if node == self.env().me() {
             self.hello()
         } else {
-            let reply = self.transport.request(node, Lane::Urgent, &Ask::Hello);
+            let reply = self.transport.request(node, StoreLane::Urgent, &Ask::Hello);
             let reply = timeout(HELLO_TIMEOUT, reply).await;
             reply.map_err(|_| unavailable(LinkError::Lost))??
         };

@@ -7,12 +7,12 @@ use openraft::{ChangeMembers, ServerState, async_runtime::watch::WatchReceiver a
 use opus_ipc::message::Fault;
 use tokio::time::{sleep, timeout};
 
-use super::Host;
+use super::RunningCopy;
 use crate::{
     command::{Command, Settings},
     compaction::last_to_drop,
     environment::lock,
-    members::{Group, Member, Step},
+    members::{GroupMember, MemberChange, RaftGroup},
     raft::MemberNode,
     storage::damaged,
     wire::unknown,
@@ -27,7 +27,7 @@ const GREETING_INTERVAL: Duration = Duration::from_secs(20);
 /// Entries that a member may lack when it begins to vote.
 const LAG_MAX: u64 = 128;
 
-impl Host {
+impl RunningCopy {
     /// Runs until the copy cannot go on. Returns the cause.
     pub(crate) async fn run(&self) -> io::Error {
         tokio::select! {
@@ -47,7 +47,7 @@ impl Host {
     }
 
     /// The group, if this copy leads it and no change is under way.
-    pub(super) fn group(&self) -> Option<Group> {
+    pub(super) fn group(&self) -> Option<RaftGroup> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let stored = &metrics.membership_config;
         let is_committed = stored.log_id() == metrics.committed_membership_config.log_id();
@@ -66,7 +66,7 @@ impl Host {
         let applied = self.index();
         let members = membership.nodes().map(|(&copy, node)| {
             let matched = matched.get(&copy).copied().flatten();
-            Member {
+            GroupMember {
                 copy,
                 node: node.0,
                 is_voter: membership.voter_ids().any(|voter| voter == copy),
@@ -74,7 +74,7 @@ impl Host {
             }
         });
 
-        Some(Group {
+        Some(RaftGroup {
             leader: metrics.id,
             members: members.collect(),
             joint_target: membership.get_joint_config().get(1).cloned(),
@@ -216,12 +216,12 @@ impl Host {
         tracing::debug!(?step, "changing the members of a store");
 
         let change = match step {
-            Step::AddLearner { copy, node } => {
+            MemberChange::AddLearner { copy, node } => {
                 ChangeMembers::AddNodes([(copy, MemberNode(node))].into())
             }
-            Step::RemoveLearner(copy) => ChangeMembers::RemoveNodes(BTreeSet::from([copy])),
-            Step::SetVoters(voters) => ChangeMembers::ReplaceAllVoters(voters),
-            Step::HandOver(copy) => {
+            MemberChange::RemoveLearner(copy) => ChangeMembers::RemoveNodes(BTreeSet::from([copy])),
+            MemberChange::SetVoters(voters) => ChangeMembers::ReplaceAllVoters(voters),
+            MemberChange::HandOver(copy) => {
                 let begun = self.raft.trigger().transfer_leader(copy).await;
                 return begun.map(|()| false).map_err(unknown);
             }

@@ -15,11 +15,11 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::{
-    Commit, Disk, INCOMING, ROWS, Row, View, get, io_error, put,
+    Commit, Disk, INCOMING, ROWS, ReadView, Row, get, io_error, put,
     view::{pack, stored_value},
 };
 use crate::{
-    command::{Command, OUTCOME_WINDOW, Outcome, Totals, Write, WriteId, decide},
+    command::{Command, OUTCOME_WINDOW, StoreTotals, Write, WriteId, WriteOutcome, decide},
     key::{OUTCOME_ROW, SUMMARY_ROW},
     raft::{Entry, LogId, LogIdForm, MembershipForm, SnapshotMeta, Types},
     wire,
@@ -43,13 +43,13 @@ pub(crate) struct Machine {
 pub(crate) struct Summary {
     applied: Option<LogIdForm>,
     membership: Option<(LogIdForm, MembershipForm)>,
-    pub(crate) totals: Totals,
+    pub(crate) totals: StoreTotals,
 }
 
 /// Where the rows of a snapshot are.
 #[derive(Debug)]
 pub(crate) enum SnapshotRows {
-    View(Arc<View>),
+    View(Arc<ReadView>),
     /// They have passed [`Machine::receive`].
     Received,
 }
@@ -76,7 +76,7 @@ impl Summary {
 impl Machine {
     pub(crate) async fn open(disk: &Arc<Disk>) -> io::Result<Self> {
         Ok(Self {
-            summary: watch::Sender::new(disk.run(View::open).await?.summary),
+            summary: watch::Sender::new(disk.run(ReadView::open).await?.summary),
             disk: Arc::clone(disk),
         })
     }
@@ -104,7 +104,7 @@ impl Machine {
         stored.await
     }
 
-    async fn apply_batch(&self, entries: Vec<Entry>) -> io::Result<Vec<Option<Outcome>>> {
+    async fn apply_batch(&self, entries: Vec<Entry>) -> io::Result<Vec<Option<WriteOutcome>>> {
         let mut summary = self.summary.borrow().clone();
         let apply = move |writing: &WriteTransaction| {
             let mut rows = writing.open_table(ROWS).map_err(io_error)?;
@@ -174,7 +174,7 @@ impl RaftStateMachine<Types> for Machine {
                 writing.delete_table(ROWS).map_err(io_error)?;
                 writing.rename_table(INCOMING, ROWS).map_err(io_error)
             })?;
-            View::open(disk)
+            ReadView::open(disk)
         });
         self.summary.send_replace(view.await?.summary);
         Ok(())
@@ -190,7 +190,7 @@ impl RaftSnapshotBuilder<Types> for Machine {
     type SnapshotData = SnapshotRows;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let view = self.disk.run(View::open).await?;
+        let view = self.disk.run(ReadView::open).await?;
         Ok(Snapshot {
             meta: view.summary.meta()?,
             snapshot: SnapshotRows::View(Arc::new(view)),
@@ -202,7 +202,7 @@ fn apply_entry(
     rows: &mut Table<'_>,
     summary: &mut Summary,
     entry: Entry,
-) -> io::Result<Option<Outcome>> {
+) -> io::Result<Option<WriteOutcome>> {
     let id = LogIdForm::from(entry.log_id);
     summary.applied = Some(id);
 
@@ -225,12 +225,12 @@ fn apply_entry(
 
 fn apply_write(
     rows: &mut Table<'_>,
-    totals: &mut Totals,
+    totals: &mut StoreTotals,
     write: &Write,
     index: u64,
-) -> io::Result<Outcome> {
+) -> io::Result<WriteOutcome> {
     if write.id.is_expired_at(index) {
-        return Ok(Outcome::Expired);
+        return Ok(WriteOutcome::Expired);
     }
     let outcome_row = write.id.row();
     if let Some(earlier) = get(rows, &outcome_row)? {
@@ -250,9 +250,9 @@ fn apply_write(
             }
 
             let (rev, sums) = (totals.rev, effect.sums);
-            Outcome::Done { rev, sums }
+            WriteOutcome::Done { rev, sums }
         }
-        Err(fault) => Outcome::Refused(fault),
+        Err(fault) => WriteOutcome::Refused(fault),
     };
 
     // A refusal is kept too, or a late duplicate could still succeed.

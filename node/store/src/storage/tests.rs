@@ -15,9 +15,9 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::{
-    Lane, LinkError, StoreId,
+    LinkError, StoreId, StoreLane,
     command::{Change, Command, OUTCOME_WINDOW, Settings, Write, WriteId},
-    key::Key,
+    key::EntryKey,
     raft::{Entry, LogId, Proposal, Runtime, Types},
     wire,
 };
@@ -46,7 +46,12 @@ impl Environment for Alone {
         7
     }
 
-    fn send(&self, _: NodeId, _: Lane, _: Bytes) -> BoxFuture<'static, Result<Bytes, LinkError>> {
+    fn send(
+        &self,
+        _: NodeId,
+        _: StoreLane,
+        _: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
         Box::pin(async { Err(LinkError::NotSent) })
     }
 
@@ -121,8 +126,8 @@ async fn configured(path: &Path) -> (Arc<Disk>, Machine) {
     (disk, machine)
 }
 
-fn key() -> Key {
-    Key::in_bucket(None, "n".to_owned())
+fn key() -> EntryKey {
+    EntryKey::in_bucket(None, "n".to_owned())
 }
 
 fn write(floor: u64, change: Change) -> Bytes {
@@ -160,7 +165,7 @@ async fn duplicate_counts_once_however_late_and_old_outcomes_go() {
             .unwrap();
     }
 
-    let view = View::open(&disk).unwrap();
+    let view = ReadView::open(&disk).unwrap();
     let values = view.values(&[key()]).unwrap().unwrap().values;
     assert_eq!(values[0].as_ref().unwrap().value, "1");
     assert_eq!(view.page(None).unwrap().len(), 2, "the summary and the key");
@@ -175,7 +180,7 @@ async fn unknown_entry_stops_the_copy_without_condemning_its_file() {
         .await
         .unwrap_err();
     assert!(!is_damage(&disk.failure().unwrap()));
-    assert_eq!(View::open(&disk).unwrap().summary.index(), 1);
+    assert_eq!(ReadView::open(&disk).unwrap().summary.index(), 1);
 }
 
 #[tokio::test]
@@ -206,7 +211,7 @@ async fn changed_cut_and_foreign_files_count_as_damaged() {
 
     std::fs::write(&path, whole).unwrap();
     assert_eq!(
-        View::open(&open(&path).await.unwrap())
+        ReadView::open(&open(&path).await.unwrap())
             .unwrap()
             .summary
             .index(),

@@ -13,7 +13,7 @@ use opus_ipc::message::{
 use redb::{ReadOnlyTable, ReadableTable};
 
 use super::{Disk, ROWS, Summary, damaged, get, io_error, seal, unseal};
-use crate::key::{Key, SECRET_ROW, SUMMARY_ROW, check_size};
+use crate::key::{EntryKey, SECRET_ROW, SUMMARY_ROW, check_size};
 
 /// Bytes and rows of a snapshot's page, unless its first row is larger.
 const PAGE_BYTES_MAX: usize = 256 << 10;
@@ -23,7 +23,7 @@ const PAGE_ROWS_MAX: usize = 2_048;
 pub(crate) type Row = (Bytes, Bytes);
 
 /// A read transaction. Its methods block. While it exists, the file cannot reuse changed pages.
-pub(crate) struct View {
+pub(crate) struct ReadView {
     pub(crate) disk: Arc<Disk>,
     pub(crate) summary: Summary,
     rows: ReadOnlyTable<&'static [u8], &'static [u8]>,
@@ -35,7 +35,7 @@ pub(crate) struct EntryPage {
     pub(crate) last_row: Option<Bytes>,
 }
 
-impl View {
+impl ReadView {
     pub(crate) fn open(disk: &Arc<Disk>) -> io::Result<Self> {
         let rows = disk.begin_read()?.open_table(ROWS).map_err(io_error)?;
         Ok(Self {
@@ -46,7 +46,7 @@ impl View {
     }
 
     /// The inner error is `too_large`.
-    pub(crate) fn values(&self, keys: &[Key]) -> io::Result<Result<StateValues, Fault>> {
+    pub(crate) fn values(&self, keys: &[EntryKey]) -> io::Result<Result<StateValues, Fault>> {
         let mut values = Vec::new();
         let mut bytes = 0;
 
@@ -62,8 +62,12 @@ impl View {
     }
 
     /// The keys that begin with `prefix`, and follow `after`.
-    pub(crate) fn keys(&self, prefix: &Key, after: Option<&Key>) -> io::Result<StateKeys> {
-        let (first, after) = (prefix.row(), after.map(Key::row));
+    pub(crate) fn keys(
+        &self,
+        prefix: &EntryKey,
+        after: Option<&EntryKey>,
+    ) -> io::Result<StateKeys> {
+        let (first, after) = (prefix.row(), after.map(EntryKey::row));
         let start = match &after {
             Some(after) if *after >= first => Bound::Excluded(&after[..]),
             Some(_) | None => Bound::Included(&first[..]),
@@ -88,8 +92,8 @@ impl View {
 
     pub(crate) fn secrets(&self) -> io::Result<Vec<(String, Bytes)>> {
         let mut secrets = Vec::new();
-        for name in self.keys(&Key::secret(String::new()), None)?.keys {
-            let stored = stored_value(&self.rows, &Key::secret(name.clone()))?;
+        for name in self.keys(&EntryKey::secret(String::new()), None)?.keys {
+            let stored = stored_value(&self.rows, &EntryKey::secret(name.clone()))?;
             secrets.extend(stored.map(|stored| (name, stored.value)));
         }
         Ok(secrets)
@@ -147,7 +151,7 @@ impl View {
     }
 }
 
-impl fmt::Debug for View {
+impl fmt::Debug for ReadView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "revision {} of {:?}", self.summary.totals.rev, self.disk)
     }
@@ -155,7 +159,7 @@ impl fmt::Debug for View {
 
 pub(super) fn stored_value(
     rows: &impl ReadableTable<&'static [u8], &'static [u8]>,
-    key: &Key,
+    key: &EntryKey,
 ) -> io::Result<Option<StateValue>> {
     let row = key.row();
     let sealed = rows.get(&row[..]).map_err(io_error)?;
@@ -176,6 +180,6 @@ fn unpack(row: &[u8], sealed: &[u8]) -> io::Result<StateValue> {
     Ok(StateValue::new(value, u64::from_be_bytes(*rev)))
 }
 
-fn key_of(row: &[u8]) -> io::Result<Key> {
-    Key::from_row(row).ok_or_else(|| damaged("a key is malformed"))
+fn key_of(row: &[u8]) -> io::Result<EntryKey> {
+    EntryKey::from_row(row).ok_or_else(|| damaged("a key is malformed"))
 }

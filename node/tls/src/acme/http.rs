@@ -16,12 +16,9 @@ use futures::{FutureExt as _, future::BoxFuture};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::{Request, Response, header::RETRY_AFTER};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
-use tokio_rustls::rustls::{
-    ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, pem::PemObject},
-};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-use crate::{PEM_BYTES_MAX, provider, read_pem};
+use crate::{PEM_BYTES_MAX, client::read_roots, provider};
 
 /// A host's addresses of one family divide this time, and the two families race (RFC 8305).
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -40,7 +37,10 @@ impl AuthorityClient {
     /// Trusts `root`, or else the public roots. Errors: (`InvalidInput`) `root` is unusable.
     pub(super) fn new(root: Option<&Path>) -> io::Result<Self> {
         let roots = match root {
-            Some(path) => read_roots(path)?,
+            Some(path) => read_roots(path).map_err(|cause| {
+                let message = format!("--acme-root {}: {cause}", path.display());
+                io::Error::new(io::ErrorKind::InvalidInput, message)
+            })?,
             None => webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect(),
         };
         let tls = ClientConfig::builder_with_provider(provider())
@@ -111,21 +111,6 @@ fn describe(error: &reqwest::Error) -> String {
 
     let causes = std::iter::successors(Some(error as &dyn StdError), |&error| error.source());
     causes.last().map(ToString::to_string).unwrap_or_default()
-}
-
-fn read_roots(path: &Path) -> io::Result<RootCertStore> {
-    let invalid = |cause: String| {
-        let message = format!("--acme-root {}: {cause}", path.display());
-        io::Error::new(io::ErrorKind::InvalidInput, message)
-    };
-    let pem = read_pem(path).map_err(|error| invalid(error.to_string()))?;
-
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).map_while(Result::ok));
-    if roots.is_empty() {
-        return Err(invalid("it contains no certificate".to_owned()));
-    }
-    Ok(roots)
 }
 
 #[cfg(test)]

@@ -114,6 +114,7 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-tls", "node/tls", Kind::Plain, "keys text"),
     room("opus-ipc", "node/ipc", Kind::Plain, "core"),
     room("opus-keys", "node/keys", Kind::Plain, "text"),
+    room("opus-store", "node/store", Kind::Plain, "apps core features ipc"),
     room("opus-apphost", "node/apphost", Kind::Plain,
         "apps content core features fetch ipc places web text"),
     room("opus-web", "node/web", Kind::Plain, "content fetch http ipc places"),
@@ -124,7 +125,8 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-poll", "node/poll", Kind::Network, "transport"),
     room("opus-runtime", "node/runtime", Kind::Network,
         "apps config core dicast fetch fuzz-targets ipc market model overlay probe relay site \
-         congestion content http keys member places poll stack swarm transport tunnel text web"),
+         congestion content http keys member places poll stack store swarm transport tunnel text \
+         web"),
     room("opus-node", "node", Kind::Network,
         "apps config content core features fetch fuzz-targets harness member \
          ipc keys market model probe relay runtime samples \
@@ -139,13 +141,14 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-lab", "testnet/lab", Kind::Network,
         "apps chaos core dicast fetch harness ipc market model net overlay probe relay runtime \
          config member samples site swarm transport"),
+    room("opus-store-lab", "testnet/store", Kind::Plain, "apps core ipc store"),
     room("opus-report", "testnet/report", Kind::Network, "lab model"),
     room("opus-demo", "testnet/demo", Kind::Network,
         "apps config content core ipc lab model net report runtime samples"),
     room("opus-netns", "testnet/netns", Kind::Plain, "chaos harness ipc"),
     room("opus-testnet", "testnet/cli", Kind::Network,
         "apps core demo dicast ipc lab market model net netns node optimum relay report runtime \
-         samples sim site stack swarm transport text"),
+         samples sim site stack store-lab swarm transport text"),
     room("opus-fuzz-targets", "testnet/fuzz/targets", Kind::Plain,
         "apps core crowd dicast fetch ipc market model overlay probe relay samples site stack"),
     room("opus-samples", "tools/samples", Kind::Plain, "apps core ipc text"),

@@ -22,7 +22,7 @@ use tokio::{
 
 use super::{
     connect,
-    history::{self, Action, Call},
+    history::{self, CounterAction, TimedCall},
 };
 use crate::{Bed, bed::PATIENCE};
 
@@ -47,12 +47,12 @@ struct Shared {
     /// Each write has an amount of its own, so that one cannot pass for another.
     last_amount: AtomicI64,
     is_over: AtomicBool,
-    calls: Mutex<Vec<(&'static str, Call)>>,
+    calls: Mutex<Vec<(&'static str, TimedCall)>>,
 }
 
 /// Readers are separate, so that a host that is cut off gets reads while its writes wait.
 #[derive(Clone, Copy, Debug)]
-enum Job {
+enum ClientJob {
     Get,
     Add,
     Swap,
@@ -70,7 +70,7 @@ impl Clients {
 
         let mut tasks = JoinSet::new();
         for host in hosts {
-            for job in [Job::Get, Job::Add, Job::Swap] {
+            for job in [ClientJob::Get, ClientJob::Add, ClientJob::Swap] {
                 tasks.spawn(Caller::connect(&shared, host).await?.work(job));
             }
         }
@@ -88,7 +88,7 @@ impl Clients {
         let since = self.shared.begun.elapsed();
 
         for host in hosts {
-            let is_new = |(at, call): &(&str, Call)| {
+            let is_new = |(at, call): &(&str, TimedCall)| {
                 at == host && call.begun >= since && call.action.is_acknowledged_write()
             };
             let has_written = async || self.shared.calls().iter().any(is_new).then_some(());
@@ -137,7 +137,7 @@ impl Clients {
 }
 
 impl Shared {
-    fn calls(&self) -> MutexGuard<'_, Vec<(&'static str, Call)>> {
+    fn calls(&self) -> MutexGuard<'_, Vec<(&'static str, TimedCall)>> {
         self.calls.lock().expect("no holder of this lock panics")
     }
 }
@@ -164,16 +164,16 @@ impl Caller {
         })
     }
 
-    async fn work(self, job: Job) -> anyhow::Result<()> {
+    async fn work(self, job: ClientJob) -> anyhow::Result<()> {
         for key in KEYS.into_iter().cycle() {
             if self.shared.is_over.load(Ordering::Relaxed) {
                 break;
             }
 
             let result = match job {
-                Job::Get => self.get(key).await.map(drop),
-                Job::Add => self.add(key).await,
-                Job::Swap => self.swap(key).await,
+                ClientJob::Get => self.get(key).await.map(drop),
+                ClientJob::Add => self.add(key).await,
+                ClientJob::Swap => self.swap(key).await,
             };
             result.with_context(|| format!("{job:?} at {}", self.host))?;
             sleep(THINK).await;
@@ -197,10 +197,10 @@ impl Caller {
                 },
                 values => bail!("one key has the values {values:?}"),
             },
-            Err(error) => return Failure::of(error).map(|_| None),
+            Err(error) => return CallFailure::of(error).map(|_| None),
         };
 
-        self.record(key, begun, Action::Get { value: seen.value });
+        self.record(key, begun, CounterAction::Get { value: seen.value });
         Ok(Some(seen))
     }
 
@@ -217,13 +217,13 @@ impl Caller {
 
         let sum = match self.client.state_commit(&commit).await {
             Ok(committed) => Some(*committed.sums.first().context("the result has no sum")?),
-            Err(error) => match Failure::of(error)? {
-                Failure::Unknown => None,
-                Failure::NoEffect => return Ok(()),
+            Err(error) => match CallFailure::of(error)? {
+                CallFailure::Unknown => None,
+                CallFailure::NoEffect => return Ok(()),
             },
         };
 
-        self.record(key, begun, Action::Add { amount, sum });
+        self.record(key, begun, CounterAction::Add { amount, sum });
         Ok(())
     }
 
@@ -245,16 +245,16 @@ impl Caller {
         let is_applied = match self.client.state_commit(&commit).await {
             Ok(_) => Some(true),
             Err(CallError::Fault(fault)) if fault.code == Code::Exists => Some(false),
-            Err(error) => match Failure::of(error)? {
-                Failure::Unknown => None,
-                Failure::NoEffect => return Ok(()),
+            Err(error) => match CallFailure::of(error)? {
+                CallFailure::Unknown => None,
+                CallFailure::NoEffect => return Ok(()),
             },
         };
 
         self.record(
             key,
             begun,
-            Action::Swap {
+            CounterAction::Swap {
                 from,
                 to,
                 is_applied,
@@ -267,8 +267,8 @@ impl Caller {
         self.shared.last_amount.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    fn record(&self, key: &'static str, begun: Instant, action: Action) {
-        let call = Call {
+    fn record(&self, key: &'static str, begun: Instant, action: CounterAction) {
+        let call = TimedCall {
             key,
             begun: begun - self.shared.begun,
             ended: self.shared.begun.elapsed(),
@@ -279,12 +279,12 @@ impl Caller {
 }
 
 /// What an error promises about a write.
-enum Failure {
+enum CallFailure {
     NoEffect,
     Unknown,
 }
 
-impl Failure {
+impl CallFailure {
     /// Fails at an error that a crash or an outage does not explain.
     fn of(error: CallError) -> anyhow::Result<Self> {
         let code = error.fault().map(|fault| fault.code);

@@ -32,12 +32,12 @@ mod members;
 /// Names a component that answers `PUT` and `GET` of `/kv/KEY` from its store.
 const COMPONENT_VARIABLE: &str = "OPUS_KV_COMPONENT";
 
-const STRICT: Service = Service {
+const STRICT: MeasuredStore = MeasuredStore {
     name: "strict",
     staleness: "0",
     port: 8_001,
 };
-const LAX: Service = Service {
+const LAX: MeasuredStore = MeasuredStore {
     name: "lax",
     staleness: "10s",
     port: 8_002,
@@ -66,7 +66,7 @@ const ATTEMPT: Duration = Duration::from_millis(200);
 const FAR_DELAY: Duration = Duration::from_micros(9_250);
 
 /// A store that the clients use, and the port of its gateways.
-struct Service {
+struct MeasuredStore {
     name: &'static str,
     staleness: &'static str,
     port: u16,
@@ -329,7 +329,7 @@ impl Sides {
     }
 }
 
-impl Service {
+impl MeasuredStore {
     /// Creates the store. With a component, also adds a gateway at each host.
     async fn start(
         &self,

@@ -11,16 +11,16 @@ const SEARCH_MAX: Duration = Duration::from_secs(30);
 
 /// A call that had an effect or a result, or may have had one. Times count from the first call.
 #[derive(Clone, Debug)]
-pub(super) struct Call {
+pub(super) struct TimedCall {
     pub(super) key: &'static str,
     pub(super) begun: Duration,
     pub(super) ended: Duration,
-    pub(super) action: Action,
+    pub(super) action: CounterAction,
 }
 
 /// A call's parameters and result. `None`: the outcome is unknown.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Action {
+pub(super) enum CounterAction {
     Get {
         value: i64,
     },
@@ -36,7 +36,7 @@ pub(super) enum Action {
     },
 }
 
-impl Action {
+impl CounterAction {
     pub(super) fn is_unknown(self) -> bool {
         match self {
             Self::Get { .. } => false,
@@ -55,7 +55,7 @@ impl Action {
 }
 
 /// Fails unless the calls are linearizable.
-pub(super) fn check(calls: &[Call]) -> anyhow::Result<()> {
+pub(super) fn check(calls: &[TimedCall]) -> anyhow::Result<()> {
     let nanos = |time: Duration| i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
 
     let mut by_key: BTreeMap<_, Vec<Operation<Counter>>> = BTreeMap::new();
@@ -87,7 +87,7 @@ pub(super) fn check(calls: &[Call]) -> anyhow::Result<()> {
 }
 
 /// Returns the longest time without an acknowledged write, from the start until `end`.
-pub(super) fn longest_pause(calls: &[Call], end: Duration) -> Duration {
+pub(super) fn longest_pause(calls: &[TimedCall], end: Duration) -> Duration {
     let writes = calls
         .iter()
         .filter(|call| call.action.is_acknowledged_write());
@@ -105,21 +105,21 @@ struct Counter;
 
 impl Model for Counter {
     type State = i64;
-    type Op = Action;
+    type Op = CounterAction;
     type Metadata = ();
 
     fn init() -> i64 {
         0
     }
 
-    fn step(&held: &i64, action: &Action) -> (bool, i64) {
+    fn step(&held: &i64, action: &CounterAction) -> (bool, i64) {
         match *action {
-            Action::Get { value } => (value == held, held),
-            Action::Add { amount, sum } => {
+            CounterAction::Get { value } => (value == held, held),
+            CounterAction::Add { amount, sum } => {
                 let next = held + amount;
                 (sum.is_none_or(|sum| sum == next), next)
             }
-            Action::Swap {
+            CounterAction::Swap {
                 from,
                 to,
                 is_applied,
@@ -137,8 +137,8 @@ mod tests {
     use super::*;
 
     /// One call after the other, in a second each.
-    fn in_turn(actions: &[Action]) -> Vec<Call> {
-        let call = |(&action, second): (&Action, u64)| Call {
+    fn in_turn(actions: &[CounterAction]) -> Vec<TimedCall> {
+        let call = |(&action, second): (&CounterAction, u64)| TimedCall {
             key: "n",
             begun: Duration::from_millis(1_000 * second + 1),
             ended: Duration::from_secs(second + 1),
@@ -147,16 +147,16 @@ mod tests {
         actions.iter().zip(0..).map(call).collect()
     }
 
-    fn get(value: i64) -> Action {
-        Action::Get { value }
+    fn get(value: i64) -> CounterAction {
+        CounterAction::Get { value }
     }
 
-    fn add(amount: i64, sum: Option<i64>) -> Action {
-        Action::Add { amount, sum }
+    fn add(amount: i64, sum: Option<i64>) -> CounterAction {
+        CounterAction::Add { amount, sum }
     }
 
-    fn swap(from: i64, to: i64, is_applied: Option<bool>) -> Action {
-        Action::Swap {
+    fn swap(from: i64, to: i64, is_applied: Option<bool>) -> CounterAction {
+        CounterAction::Swap {
             from,
             to,
             is_applied,

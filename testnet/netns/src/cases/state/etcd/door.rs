@@ -46,11 +46,11 @@ pub(super) enum Operation {
 #[derive(Debug)]
 pub(super) struct Door {
     key: String,
-    link: Link,
+    link: DoorLink,
 }
 
 #[derive(Debug)]
-enum Link {
+enum DoorLink {
     Ipc(Client),
     Component {
         strict: http1::SendRequest<Full<Bytes>>,
@@ -93,17 +93,17 @@ impl Door {
         number: usize,
     ) -> anyhow::Result<Self> {
         let link = match interface {
-            Interface::Ipc => Link::Ipc(connect(host).await?),
-            Interface::Component => Link::Component {
+            Interface::Ipc => DoorLink::Ipc(connect(host).await?),
+            Interface::Component => DoorLink::Component {
                 strict: open_http1(bed, host, STRICT.port).await?,
                 lax: open_http1(bed, host, LAX.port).await?,
             },
-            Interface::EtcdHttp => Link::EtcdHttp(open_http1(bed, host, CLIENT_PORT).await?),
+            Interface::EtcdHttp => DoorLink::EtcdHttp(open_http1(bed, host, CLIENT_PORT).await?),
             Interface::EtcdGrpc => {
                 let stream = TokioIo::new(bed.connect(host, CLIENT_PORT)?);
                 let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
                 tokio::spawn(connection);
-                Link::EtcdGrpc(sender)
+                DoorLink::EtcdGrpc(sender)
             }
         };
 
@@ -116,16 +116,16 @@ impl Door {
         let (key, mut expected) = (self.key.as_str(), Bytes::from_static(VALUE));
 
         let answer = match &mut self.link {
-            Link::Ipc(client) => call_ipc(client, key, operation).await?,
-            Link::Component { strict, lax } => {
+            DoorLink::Ipc(client) => call_ipc(client, key, operation).await?,
+            DoorLink::Component { strict, lax } => {
                 let sender = if operation.is_strict() { strict } else { lax };
                 send_http1(sender, component_request(key, operation)?).await?
             }
-            Link::EtcdHttp(sender) => {
+            DoorLink::EtcdHttp(sender) => {
                 expected = BASE64.encode(VALUE).into();
                 send_http1(sender, json_request(key, operation)?).await?
             }
-            Link::EtcdGrpc(sender) => {
+            DoorLink::EtcdGrpc(sender) => {
                 sender.ready().await?;
                 let body =
                     body_of(sender.send_request(grpc_request(key, operation)?).await?).await?;
