@@ -226,6 +226,13 @@ impl Spec {
         }
     }
 
+    /// Returns whether this could be a spec with a store, after an update has dropped `[state]`.
+    pub fn may_hide_store(&self) -> bool {
+        let access = self.access.as_ref();
+        let is_served_by_owner = access.is_some_and(|access| access.serve == Allowed::Owner);
+        is_served_by_owner && self.state.is_none() && !self.retired
+    }
+
     /// Checks that `next` keeps the tables of this version. Tools of earlier releases drop tables
     /// that they do not know, which would open the application to every node.
     ///

@@ -38,7 +38,10 @@ pub use self::space::size;
 pub use self::{
     boots::{BOOTS_MAX, Boots, next_boot},
     journal::{Frames, Journal},
-    layout::{COMPONENTS_DIR, CONTENT_DIR, PROGRAMS_DIR, STORES_DIR},
+    layout::{
+        COMPONENTS_DIR, CONTENT_DIR, PROGRAMS_DIR, STORE_EXTENSION, STORE_MOVED_EXTENSION,
+        STORES_DIR,
+    },
     space::Priority,
 };
 

@@ -17,6 +17,7 @@ pub const TARGETS: &[Target] = &[
     ("length_prefixes", length_prefixes),
     ("member_exchange", crate::admission::fuzz::stranger),
     ("roster_wire", roster_message),
+    ("state_wire", opus_store::fuzz::messages),
     ("survey_wire", crate::survey::merge::fuzz_reply),
     ("tunnel_frames", crate::tunnel::fuzz::frames),
 ];

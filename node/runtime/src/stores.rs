@@ -283,6 +283,15 @@ impl Environment for NodeEnvironment {
         })
     }
 
+    fn check_size(&self, store: StoreId) -> io::Result<()> {
+        if self.files.is_overfull(store) {
+            let cause = "its file has outgrown its reservation and the disk limit; raise \
+                         `opus-node limit --disk` there";
+            return Err(io::Error::new(io::ErrorKind::QuotaExceeded, cause));
+        }
+        Ok(())
+    }
+
     fn has_file(&self, store: StoreId) -> bool {
         self.files.exists(store)
     }
@@ -295,7 +304,7 @@ impl Environment for NodeEnvironment {
         self.files.set_aside(store)
     }
 
-    fn open_spares(&self, overlay: OverlayId) -> Vec<StoreFile> {
+    fn open_spares(&self, overlay: OverlayId) -> Vec<(StoreId, StoreFile)> {
         self.files.open_all(overlay)
     }
 

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use opus_config::state;
+use opus_config::state::{self, STORE_EXTENSION, STORE_MOVED_EXTENSION};
 use opus_keys::sys;
 use walkdir::WalkDir;
 
@@ -34,6 +34,11 @@ pub(crate) fn copy_stores(old: &Path, new: &Path) -> Result<Option<PathBuf>, Bac
         } else {
             fs::copy(entry.path(), &copy).map_err(failed("copy", entry.path()))?;
         }
+        // The node would otherwise take the copy for a backup, and give it up.
+        if copy.extension().is_some_and(|own| own == STORE_EXTENSION) {
+            let mark = copy.with_extension(STORE_MOVED_EXTENSION);
+            fs::write(mark, []).map_err(failed("write to", new))?;
+        }
     }
     sys::sync_file_system(new).map_err(failed("sync", new))?;
 
@@ -56,7 +61,7 @@ mod tests {
     fn repeated_move_copies_the_stores_and_deletes_nothing() {
         let (old, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         assert_eq!(copy_stores(old.path(), new.path()).unwrap(), None);
-        let original = old.path().join("stores/api");
+        let original = old.path().join("stores/api.redb");
         fs::create_dir(original.parent().unwrap()).unwrap();
 
         fs::write(&original, "first").unwrap();
@@ -64,8 +69,12 @@ mod tests {
         fs::write(&original, "second").unwrap();
         let aside = copy_stores(old.path(), new.path()).unwrap().unwrap();
 
-        assert_eq!(fs::read(new.path().join("stores/api")).unwrap(), b"second");
-        assert_eq!(fs::read(aside.join("api")).unwrap(), b"first");
+        assert_eq!(
+            fs::read(new.path().join("stores/api.redb")).unwrap(),
+            b"second"
+        );
+        assert_eq!(fs::read(aside.join("api.redb")).unwrap(), b"first");
+        assert!(new.path().join("stores/api.moved").exists());
         assert!(original.exists());
     }
 }

@@ -35,13 +35,19 @@ pub struct StoreApp {
 impl StoreApp {
     /// The application once `spec` has arrived. `None`: it has no store, or `spec` is outdated.
     ///
-    /// Released tools drop the table, so a spec without one keeps that of `earlier`.
+    /// Released tools drop the table, so a spec without one keeps that of `earlier`. So does an
+    /// update that was signed without knowledge of a restore.
     pub fn after(earlier: Option<&Self>, owner: [u8; 32], mut spec: Spec) -> Option<Self> {
         if earlier.is_some_and(|earlier| earlier.spec.version > spec.version) {
             return None;
         }
 
-        let (table, version) = match (spec.state.take(), earlier) {
+        let live = earlier.filter(|earlier| !earlier.spec.retired);
+        let generation_min = live.map_or(0, |live| live.table.generation);
+        let table = spec.state.take();
+        let table = table.filter(|table| table.generation >= generation_min);
+
+        let (table, version) = match (table, earlier) {
             (Some(table), _) => (*table, spec.version),
             (None, Some(earlier)) => {
                 // A new application under the name of a retired one has no store.
@@ -90,9 +96,10 @@ impl StoreApp {
         is_named && !self.spec.revoked.contains(&node)
     }
 
-    /// Whether a host that gives up its file leaves a majority, which can take it in again.
-    pub(crate) fn can_rejoin(&self) -> bool {
-        self.table.members().count() > 2
+    /// Whether a host that gives up its file leaves a majority, which can take it in again. The
+    /// `voters` that it knows of tell whether the former hosts have left.
+    pub(crate) fn can_rejoin(&self, voters: usize) -> bool {
+        self.table.hosts.len() > 2 || self.table.members().count().min(voters) > 2
     }
 
     /// The right that `permit` gives `node`. Errors: `denied`, with the cause.
@@ -122,5 +129,45 @@ impl From<(u64, u64)> for StoreId {
 impl From<StoreId> for (u64, u64) {
     fn from(id: StoreId) -> Self {
         (id.overlay.0, id.group)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use opus_apps::{AppKind, PeerName};
+
+    use super::*;
+
+    fn spec(version: u64, generation: u64) -> Spec {
+        let node = |index| PeerName(NodeId::from_index(index));
+        let mut spec = Spec::new("api", AppKind::Service, version).unwrap();
+        spec.state = Some(Box::new(StateTable {
+            generation,
+            group: 10 + generation,
+            hosts: vec![node(1), node(2)],
+            former: vec![node(3)],
+            node: node(3),
+            staleness_ms: None,
+            bytes_max: 1,
+        }));
+        spec
+    }
+
+    #[test]
+    fn only_retirement_lets_an_earlier_generation_return() {
+        let mut restored = StoreApp::after(None, [1; 32], spec(2, 2)).unwrap();
+        let updated = StoreApp::after(Some(&restored), [1; 32], spec(3, 1)).unwrap();
+        assert_eq!((updated.spec.version, updated.table.generation), (3, 2));
+
+        restored.spec.retired = true;
+        let successor = StoreApp::after(Some(&restored), [1; 32], spec(3, 1)).unwrap();
+        assert_eq!(successor.table.generation, 1);
+    }
+
+    #[test]
+    fn former_host_that_has_left_makes_no_majority() {
+        let app = StoreApp::after(None, [1; 32], spec(1, 1)).unwrap();
+        assert!(app.can_rejoin(3));
+        assert!(!app.can_rejoin(2));
     }
 }

@@ -37,7 +37,7 @@ mod view;
 
 /// A call fails after this time without a majority.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The same for a page of an export, for which a host may have to verify a whole file.
+/// The same for a later page of an export, and for a host that verifies the file to export.
 const EXPORT_PATIENCE: Duration = Duration::from_secs(60);
 /// An older index of the log is renewed before a write, which would probably expire with it.
 const FLOOR_AGE_MAX: Duration = Duration::from_secs(30);
@@ -211,18 +211,23 @@ impl<'a> Caller<'a> {
         let cursor: Option<ExportCursor> = cursor.as_deref().map(wire::decode).transpose()?;
         let host = cursor.as_ref().map(|cursor| cursor.host).or(from);
         let hosts = host.map_or_else(|| self.hosts(), |host| vec![host]);
+        let given_up_at = Instant::now() + EXPORT_PATIENCE;
         if cursor.is_some() {
-            self.deadline = Instant::now() + EXPORT_PATIENCE;
+            self.deadline = given_up_at;
         }
 
         let age = from.map_or(Age::Within(Some(0)), |_| Age::Local);
-        let Answer::Page(page) = self
-            .call(&StoreCall::Export { age, cursor }, &hosts)
-            .await?
-        else {
-            return Err(unexpected());
-        };
-        Ok(page)
+        let call = StoreCall::Export { age, cursor };
+        loop {
+            match self.call(&call, &hosts).await {
+                Ok(Answer::Page(page)) => return Ok(page),
+                Ok(_) => return Err(unexpected()),
+                Err(fault) if fault.code == Code::Busy && Instant::now() < given_up_at => {
+                    self.deadline = Instant::now() + PATIENCE;
+                }
+                Err(fault) => return Err(fault),
+            }
+        }
     }
 
     fn age(&self, is_local: bool) -> Age {

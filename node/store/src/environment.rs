@@ -52,6 +52,9 @@ pub trait Environment: Send + Sync + 'static {
         bytes_max: u64,
     ) -> BoxFuture<'_, Result<(), String>>;
 
+    /// Errors: [`io::ErrorKind::QuotaExceeded`] with the fix, if the store's file may not grow.
+    fn check_size(&self, store: StoreId) -> io::Result<()>;
+
     /// Whether the store has a file here. Blocks.
     fn has_file(&self, store: StoreId) -> bool;
 
@@ -62,7 +65,7 @@ pub trait Environment: Send + Sync + 'static {
     fn set_aside(&self, store: StoreId) -> io::Result<()>;
 
     /// Opens all files of an application, the last used first. Blocks.
-    fn open_spares(&self, overlay: OverlayId) -> Vec<StoreFile>;
+    fn open_spares(&self, overlay: OverlayId) -> Vec<(StoreId, StoreFile)>;
 
     /// Tells the node's operator of an event.
     fn warn(&self, message: String);
@@ -75,6 +78,8 @@ pub struct StoreFile {
     pub backend: Box<dyn StorageBackend>,
     /// Its time of creation, in any unit, if the system knows it. A copy has another.
     pub birth: Option<u64>,
+    /// Whether it is a copy that has replaced its original, and so is no backup.
+    pub is_moved: bool,
 }
 
 impl StoreFile {
@@ -86,6 +91,7 @@ impl StoreFile {
         Ok(Self {
             backend: Box::new(FileBackend::new(file)),
             birth: created.and_then(|at| at.as_nanos().try_into().ok()),
+            is_moved: false,
         })
     }
 }

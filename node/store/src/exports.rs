@@ -43,7 +43,7 @@ impl Exports {
         env: &dyn Environment,
         overlay: OverlayId,
         reader: NodeId,
-        view: ReadView,
+        view: Arc<ReadView>,
     ) -> Reply {
         if lock(&self.0).len() >= EXPORTS_MAX {
             return Err(Fault::new(Code::Busy, "it runs too many exports"));
@@ -55,7 +55,7 @@ impl Exports {
             reader,
             number,
         };
-        self.page(env, id, Arc::new(view), None).await
+        self.page(env, id, view, None).await
     }
 
     pub(crate) async fn resume(

@@ -10,14 +10,15 @@ use std::{
 
 use openraft::{Instant as _, ReadPolicy, ServerState, async_runtime::watch::WatchReceiver as _};
 use opus_core::NodeId;
-use opus_ipc::message::Fault;
+use opus_ipc::message::{Code, Fault};
 use tokio::{
-    sync::{Notify, watch},
+    sync::{Notify, Semaphore, watch},
     time::timeout,
 };
 
 use crate::{
     app::{StoreApp, StoreId},
+    backlog::Backlog,
     command::{Command, Settings, Write, WriteOutcome},
     environment::{Environment, StoreLane, lock},
     freshness::Freshness,
@@ -44,11 +45,12 @@ pub(crate) struct RunningCopy {
     summary: watch::Receiver<Summary>,
     transport: Arc<Transport>,
     app: AppWatch,
+    backlog: Mutex<Backlog>,
     freshness: Mutex<Freshness>,
     read_begun: Notify,
     round_confirmed: Notify,
     /// The snapshot that is arriving. Its pages take this lock in order.
-    incoming: tokio::sync::Mutex<Option<follower::Transfer>>,
+    incoming: Arc<tokio::sync::Mutex<Option<follower::Transfer>>>,
 }
 
 impl RunningCopy {
@@ -75,10 +77,11 @@ impl RunningCopy {
             machine,
             transport,
             app,
+            backlog: Mutex::default(),
             freshness: Mutex::default(),
             read_begun: Notify::new(),
             round_confirmed: Notify::new(),
-            incoming: tokio::sync::Mutex::default(),
+            incoming: Arc::default(),
         };
         host.update_can_rejoin();
         Ok(host)
@@ -124,12 +127,26 @@ impl RunningCopy {
         if write.id.floor < index && write.id.is_expired_at(index) {
             return Ok(Answer::Written(index, WriteOutcome::Expired));
         }
+
+        let last = self.raft.metrics().borrow_watched().last_log_index;
+        if !lock(&self.backlog).admits(self.env().now(), index, last.unwrap_or(0)) {
+            let cause = "writes arrive faster than the other hosts receive them";
+            return Err(Fault::new(Code::Busy, cause));
+        }
         self.commit(&Command::Write(write)).await
     }
 
-    pub(crate) async fn read(&self, query: Query, age: Age, after: u64) -> Reply {
+    /// `turns` bounds the results that are in memory before their caller takes them.
+    pub(crate) async fn read(
+        &self,
+        query: Query,
+        age: Age,
+        after: u64,
+        turns: &Semaphore,
+    ) -> Reply {
         self.await_fresh(age, after).await?;
 
+        let _turn = turns.acquire().await.map_err(unavailable)?;
         let answer = self.disk().run(move |disk| {
             let view = ReadView::open(disk)?;
             Ok(match query {

@@ -10,7 +10,7 @@ use crate::{
     app::{StoreApp, StoreId},
     environment::{Environment, Task, blocking},
     host::{AppWatch, RunningCopy},
-    storage::{Disk, damaged, is_damage},
+    storage::{Disk, ReadView, damaged, is_damage},
     wire::unavailable,
 };
 
@@ -125,7 +125,7 @@ impl KeeperTask {
     async fn run_once(&self) -> io::Result<()> {
         let disk = self.open().await?;
 
-        let result = self.run_on(&disk).await;
+        let result = Box::pin(self.run_on(&disk)).await;
         let result = result.map_err(|error| disk.failure().unwrap_or(error));
         let closed = blocking(&*self.env, move || {
             disk.close();
@@ -152,9 +152,12 @@ impl KeeperTask {
 
         let env = Arc::clone(&self.env);
         let opened = blocking(&*self.env, move || {
+            env.check_size(store)?;
             let file = env.open_file(store)?;
             let disk = Disk::open(env, file)?;
-            if disk.is_copied() && app.is_some_and(|app| app.can_rejoin()) {
+
+            let voters = ReadView::open(&disk)?.summary.voters();
+            if disk.is_copied() && app.is_some_and(|app| app.can_rejoin(voters)) {
                 return Err(damaged("it is a copy, perhaps from a backup"));
             }
             Ok(disk)
@@ -188,7 +191,10 @@ impl KeeperTask {
     async fn explain(&self, error: &io::Error) -> String {
         if error.kind() == io::ErrorKind::StorageFull {
             return "its disk is full; free some space there".to_owned();
-        } else if error.kind() == io::ErrorKind::Unsupported {
+        } else if matches!(
+            error.kind(),
+            io::ErrorKind::Unsupported | io::ErrorKind::QuotaExceeded
+        ) {
             return error.to_string();
         } else if !is_damage(error) {
             return format!("its copy has stopped: {error}");

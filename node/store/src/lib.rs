@@ -5,9 +5,9 @@
 //! writes, and redb keeps each copy in one file. Sockets, files and clocks come from an
 //! [`Environment`], so the tests run this code on a paused clock, with disks that lose power.
 //!
-//! Our own decisions are pure functions: `command` applies a write, `members` chooses the next
-//! change of a group, `freshness` tells whether a read may be local, and `compaction` which part of
-//! the log may go.
+//! Our own decisions are pure functions: `command` applies a write, `backlog` admits one, `members`
+//! chooses the next change of a group, `freshness` tells whether a read may be local, and
+//! `compaction` which part of the log may go.
 //!
 //! Limitations: Raft survives crashes, but no host that lies. A minority accepts no writes, and no
 //! host is replaced without the owner.
@@ -15,18 +15,21 @@
 //! Source: Opus 2.1 (replicated services); staleness as in TACT; `docs/internals/state.md`.
 
 mod app;
+mod backlog;
 mod caller;
 mod command;
 mod compaction;
 mod environment;
 mod exports;
 mod freshness;
+pub mod fuzz;
 mod host;
 mod keeper;
 mod key;
 mod members;
 mod peers;
 mod raft;
+mod spares;
 mod storage;
 mod stores;
 mod transport;
@@ -36,6 +39,6 @@ pub use self::{
     app::{StoreApp, StoreId},
     caller::Caller,
     environment::{Environment, LinkError, StoreFile, StoreLane},
-    stores::Stores,
+    stores::{ReadTurns, Stores},
     wire::MESSAGE_BYTES_MAX,
 };

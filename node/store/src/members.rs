@@ -153,7 +153,7 @@ mod tests {
             match step {
                 MemberChange::AddLearner { copy, .. } => group.members.push(member(copy, false)),
                 MemberChange::RemoveLearner(copy) => {
-                    group.members.retain(|member| member.copy != copy)
+                    group.members.retain(|member| member.copy != copy);
                 }
                 MemberChange::HandOver(copy) => group.leader = copy,
                 MemberChange::SetVoters(voters) => {

@@ -122,6 +122,12 @@ impl LogIdForm {
     }
 }
 
+impl MembershipForm {
+    pub(crate) fn voters(&self) -> usize {
+        self.0.iter().flatten().collect::<BTreeSet<_>>().len()
+    }
+}
+
 impl From<LogId> for LogIdForm {
     fn from(id: LogId) -> Self {
         Self(id.leader_id.term, id.leader_id.node_id, id.index)

@@ -117,13 +117,13 @@ impl Disk {
             database: RwLock::new(Some(database)),
             id: identity.id,
             birth: file.birth,
-            is_copied: births.is_some_and(|(stored, actual)| stored != actual),
+            is_copied: !file.is_moved && births.is_some_and(|(stored, actual)| stored != actual),
             syncs: identity.syncs.into(),
             has_unsynced: false.into(),
             failure: Mutex::default(),
         };
 
-        if is_new {
+        if is_new || file.is_moved {
             disk.transact(Commit::Synced, |writing| {
                 writing.open_table(ROWS).map_err(io_error)?;
                 writing.open_table(LOG).map(drop).map_err(io_error)

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt, io,
+    fmt,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -13,7 +13,7 @@ use opus_apps::{PeerName, Permit, StateTable};
 use opus_core::{NodeId, OverlayId};
 use opus_ipc::message::{Code, Fault, state::StateEntry};
 use tokio::{
-    sync::watch,
+    sync::{Semaphore, watch},
     time::{Instant, sleep},
 };
 
@@ -21,12 +21,13 @@ use crate::{
     app::{StoreApp, StoreId},
     caller::{CallQueue, Caller, Callers},
     command::{Change, Settings, Write, WriteOutcome},
-    environment::{Environment, LinkError, StoreLane, blocking, lock},
+    environment::{Environment, LinkError, StoreLane, lock},
     exports::Exports,
     host::RunningCopy,
     keeper::{CopyState, Keeper},
     key::EntryKey,
-    storage::{Disk, ReadView, is_damage},
+    spares::Spares,
+    storage::ReadView,
     transport::request,
     wire::{self, Age, Answer, Ask, Reply, Request, StoreCall, unavailable},
 };
@@ -36,6 +37,8 @@ const FOUNDING_PAUSE_MAX: Duration = Duration::from_secs(120);
 /// Time to reach a new host, which may need a lookup and a circuit.
 const CONSENT_PATIENCE: Duration = Duration::from_secs(15);
 const CONSENT_RETRY_DELAY: Duration = Duration::from_millis(250);
+/// Results of up to 512 KiB each. Further reads wait.
+const LINK_READS_MAX: usize = 8;
 
 /// The stores of one node. Dropping it ends their tasks.
 pub struct Stores {
@@ -46,8 +49,20 @@ pub struct Stores {
     /// The groups that this node has founded and no spec names yet, with their last use.
     founded: Mutex<BTreeMap<StoreId, Duration>>,
     exports: Exports,
+    spares: Spares,
     /// The calls of other nodes.
     queue: CallQueue,
+    pub(crate) local_reads: ReadTurns,
+}
+
+/// Bounds the results of one link's reads. Each link has its own, so a slow one delays no other.
+#[derive(Debug)]
+pub struct ReadTurns(Semaphore);
+
+impl Default for ReadTurns {
+    fn default() -> Self {
+        Self(Semaphore::new(LINK_READS_MAX))
+    }
 }
 
 impl Stores {
@@ -59,6 +74,8 @@ impl Stores {
             copies: Mutex::default(),
             founded: Mutex::default(),
             exports: Exports::default(),
+            spares: Spares::default(),
+            local_reads: ReadTurns::default(),
             queue: CallQueue::default(),
         }
     }
@@ -92,6 +109,7 @@ impl Stores {
         drop((founded, copies));
 
         self.exports.expire(now);
+        self.spares.expire(now);
         self.callers.retain(|store| {
             apps.get(&store.overlay)
                 .is_some_and(|app| app.id() == store)
@@ -117,7 +135,7 @@ impl Stores {
         let running = self
             .running()
             .into_iter()
-            .filter(|&store| self.host(store).is_ok());
+            .filter(|&store| self.is_starting(store) || self.host(store).is_ok());
         let mut apps = running.filter_map(|store| self.app(store.overlay));
         apps.any(|app| app.trusts(peer) || app.table.has_member(peer))
     }
@@ -133,12 +151,12 @@ impl Stores {
     }
 
     /// Answers a request of `peer`. Requests keep their order if they are first polled in it.
-    pub async fn serve(&self, peer: NodeId, request: Bytes) -> Bytes {
+    pub async fn serve(&self, peer: NodeId, request: Bytes, turns: &ReadTurns) -> Bytes {
         let decoded = wire::decode::<Request>(&request);
         drop(request);
 
         let reply = match decoded {
-            Ok((store, ask)) => self.answer(peer, store, ask).await,
+            Ok((store, ask)) => self.answer(peer, store, ask, turns).await,
             Err(fault) => Err(fault),
         };
         wire::encode(&reply)
@@ -234,15 +252,24 @@ impl Stores {
         };
         write.check()?;
 
-        match host.propose(write).await? {
-            Answer::Written(_, WriteOutcome::Done { .. }) => Ok(()),
-            Answer::Written(_, WriteOutcome::Refused(fault)) => Err(fault),
-            _ => Err(wire::unexpected()),
+        let Answer::Written(_, outcome) = host.propose(write).await? else {
+            return Err(wire::unexpected());
+        };
+        match outcome {
+            WriteOutcome::Done { .. } => Ok(()),
+            WriteOutcome::Refused(fault) => Err(fault),
+            WriteOutcome::Expired => Err(wire::unexpected()),
         }
     }
 
     /// Makes one attempt at this node's copy, for a program at `origin`.
-    pub(crate) async fn attempt(&self, origin: NodeId, store: StoreId, call: StoreCall) -> Reply {
+    pub(crate) async fn attempt(
+        &self,
+        origin: NodeId,
+        store: StoreId,
+        call: StoreCall,
+        turns: &ReadTurns,
+    ) -> Reply {
         match call {
             StoreCall::Position => {
                 let host = self.host(store)?;
@@ -251,7 +278,7 @@ impl Stores {
             }
             StoreCall::Write(write) => self.host(store)?.write(write).await,
             StoreCall::Read { query, age, after } => {
-                self.host(store)?.read(query, age, after).await
+                self.host(store)?.read(query, age, after, &turns.0).await
             }
             StoreCall::Survey => Ok(Answer::Survey(Box::new(
                 self.host(store)?.best_survey().await,
@@ -273,7 +300,7 @@ impl Stores {
         }
     }
 
-    async fn answer(&self, peer: NodeId, store: StoreId, ask: Ask) -> Reply {
+    async fn answer(&self, peer: NodeId, store: StoreId, ask: Ask, turns: &ReadTurns) -> Reply {
         let member = || {
             let host = self.host(store)?;
             let stranger = || unavailable("its spec does not name the asking node yet");
@@ -295,7 +322,7 @@ impl Stores {
                 self.authorize(peer, store, permit.as_ref(), &call)?;
                 call.check()?;
                 let _place = self.queue.enter(call.bytes())?;
-                self.attempt(peer, store, call).await
+                self.attempt(peer, store, call, turns).await
             }
             Ask::Consent {
                 owner,
@@ -351,34 +378,24 @@ impl Stores {
         Ok(())
     }
 
-    /// A host without data offers the file of a retired, replaced or outdated copy instead.
-    async fn view_for_export(&self, store: StoreId, age: Age) -> Result<ReadView, Fault> {
+    async fn view_for_export(&self, store: StoreId, age: Age) -> Result<Arc<ReadView>, Fault> {
         let host = self.host(store);
-        let is_starting = self
-            .state_of(store)
-            .is_ok_and(|state| state.borrow().is_starting());
-
-        if age != Age::Local || is_starting || host.as_ref().is_ok_and(|host| host.has_data()) {
-            let host = host?;
-            host.await_fresh(age, 0).await?;
-            return host.disk().run(ReadView::open).await.map_err(unavailable);
+        let has_data = host.as_ref().is_ok_and(|host| host.has_data());
+        if age == Age::Local && !has_data && !self.is_starting(store) {
+            let app = self.app(store.overlay);
+            let is_host = app.is_some_and(|app| app.table.has_host(self.env.me()));
+            return self.spares.view(&self.env, store, is_host).await;
         }
 
-        let env = Arc::clone(&self.env);
-        let spare = blocking(&*self.env, move || {
-            let mut failure = io::Error::other("it has no file with data");
-            for file in env.open_spares(store.overlay) {
-                // The file of a running copy is locked.
-                match Disk::open(Arc::clone(&env), file).and_then(|disk| ReadView::open(&disk)) {
-                    Ok(view) if view.summary.totals.settings.is_some() => return Ok(view),
-                    Err(error) if is_damage(&error) => failure = error,
-                    Ok(_) | Err(_) => {}
-                }
-            }
-            Err(failure)
-        });
-        let spare = spare.await;
-        spare.map_err(|error| unavailable(format!("it has no readable copy: {error}")))
+        let host = host?;
+        host.await_fresh(age, 0).await?;
+        let view = host.disk().run(ReadView::open).await;
+        view.map(Arc::new).map_err(unavailable)
+    }
+
+    fn is_starting(&self, store: StoreId) -> bool {
+        self.state_of(store)
+            .is_ok_and(|state| state.borrow().is_starting())
     }
 
     fn host(&self, store: StoreId) -> Result<Arc<RunningCopy>, Fault> {

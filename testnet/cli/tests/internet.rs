@@ -186,6 +186,18 @@ fn store_in_homes_survives_each_crash_and_outage() {
 }
 
 #[test]
+#[ignore = "needs routers; only waits"]
+fn stores_lose_no_write_on_a_full_disk() {
+    passes_beside_others("state-full-disk");
+}
+
+#[test]
+#[ignore = "needs routers; only waits"]
+fn damaged_store_is_replaced_or_named() {
+    passes_beside_others("state-damaged");
+}
+
+#[test]
 #[ignore = "needs routers, curl, openssl, pebble, dig; only waits"]
 fn visitors_reach_a_near_and_live_gateway() {
     passes_beside_others("site-gateways");

@@ -98,7 +98,10 @@ fn calls_take_the_fewest_round_trips() {
                 world.get(node, "n").await.unwrap();
             }
 
-            let times = [written_at - begun_at, world.elapsed() - written_at];
+            let times = [
+                written_at.saturating_sub(begun_at),
+                world.elapsed().saturating_sub(written_at),
+            ];
             assert!(
                 times.iter().all(|time| *time < limit),
                 "{times:?} for {trips} trips"
@@ -119,7 +122,7 @@ fn writes_resume_within_three_seconds_of_losing_the_leader() {
             world.isolate(leader);
             let lost_at = world.elapsed();
             assert_eq!(world.add(follower, "n", 1).await, Ok(2), "seed {seed}");
-            world.elapsed() - lost_at
+            world.elapsed().saturating_sub(lost_at)
         })
     };
 
@@ -187,7 +190,9 @@ fn store_with_a_compacted_log_moves_to_other_hosts() {
         assert_eq!(world.add(0, "n", 1).await, Ok(1));
         assert!(world.settle(MINUTE).await, "{world:?}");
 
-        HOSTS.into_iter().for_each(|host| world.crash(host));
+        for host in HOSTS {
+            world.crash(host);
+        }
         assert_eq!(world.add(4, "n", 1).await, Ok(2));
         assert_eq!(local_value(&world, 5, "00399").await.unwrap().len(), 2_000);
     });

@@ -151,7 +151,9 @@ async fn inject_faults(world: &std::sync::Arc<StoreWorld>, end: Duration) {
             0 if world.settle(Duration::ZERO).await => world.replace_file(host, None),
             1 if world.settle(Duration::ZERO).await => {
                 let mut backup = backup;
-                backup.iter_mut().for_each(|file| file.birth += 1);
+                if let Some(file) = &mut backup {
+                    file.birth += 1;
+                }
                 world.replace_file(host, backup);
             }
             2 => world.move_to(&draw_hosts(world)),

@@ -29,6 +29,7 @@ impl NodeRun {
     fn open(&self, file: &Arc<Mutex<MemoryFile>>) -> StoreFile {
         StoreFile {
             birth: Some(lock(file).birth),
+            is_moved: false,
             backend: Box::new(OpenFile {
                 file: Arc::clone(file),
                 supply: Arc::clone(&self.supply),
@@ -95,6 +96,10 @@ impl Environment for NodeRun {
         Box::pin(async { Ok(()) })
     }
 
+    fn check_size(&self, _: StoreId) -> io::Result<()> {
+        Ok(())
+    }
+
     fn has_file(&self, store: StoreId) -> bool {
         lock(&self.files).copies.contains_key(&store)
     }
@@ -108,17 +113,17 @@ impl Environment for NodeRun {
     fn set_aside(&self, store: StoreId) -> io::Result<()> {
         self.powered_world()?;
         let files = &mut *lock(&self.files);
-        files.spares.extend(files.copies.remove(&store));
+        files.spares.extend(files.copies.remove_entry(&store));
         Ok(())
     }
 
-    fn open_spares(&self, _: OverlayId) -> Vec<StoreFile> {
+    fn open_spares(&self, _: OverlayId) -> Vec<(StoreId, StoreFile)> {
         let files = lock(&self.files);
         files
             .spares
             .iter()
             .rev()
-            .map(|file| self.open(file))
+            .map(|(store, file)| (*store, self.open(file)))
             .collect()
     }
 

@@ -18,7 +18,7 @@ use opus_ipc::message::{
     Code, Fault,
     state::{StateCommit, StateGet, StateOp, StateValue, StateView},
 };
-use opus_store::{Caller, LinkError, StoreApp, StoreId, StoreLane, Stores};
+use opus_store::{Caller, LinkError, ReadTurns, StoreApp, StoreId, StoreLane, Stores};
 use rand::{RngExt, SeedableRng};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -55,7 +55,7 @@ struct LabNode {
 #[derive(Default)]
 pub(crate) struct Files {
     pub(crate) copies: BTreeMap<StoreId, Arc<Mutex<MemoryFile>>>,
-    pub(crate) spares: Vec<Arc<Mutex<MemoryFile>>>,
+    pub(crate) spares: Vec<(StoreId, Arc<Mutex<MemoryFile>>)>,
 }
 
 #[derive(Default)]
@@ -174,8 +174,8 @@ impl StoreWorld {
         let app = app_with(table.clone(), 1);
 
         let founder = self.stores(0).expect("the owner's node runs");
-        let founded = founder.found(app.id().overlay, &table).await;
-        founded.expect("the disk works");
+        let result = founder.found(app.id().overlay, &table).await;
+        result.expect("the disk works");
         *lock(&self.app) = Some(app);
         assert!(self.settle(Duration::from_secs(60)).await, "{self:?}");
     }
@@ -331,7 +331,9 @@ impl StoreWorld {
         // The request goes on if its sender gives up.
         let exchange = tokio::spawn(is_off.run_until_cancelled_owned(async move {
             sleep_until(arrival?).await;
-            let reply = stores.serve(peer(from).0, request).await;
+            let reply = stores
+                .serve(peer(from).0, request, &ReadTurns::default())
+                .await;
             sleep_until(self.arrival(to, from, lane)?).await;
             Some(reply)
         }));

@@ -44,7 +44,8 @@ impl GuestOutput {
 
         // Escapes would hide a secret from the mask.
         let text = line.secrets.mask(text);
-        let text = &text[..text.floor_char_boundary(OUTPUT_BYTES_MAX)];
+        let end = (0..=OUTPUT_BYTES_MAX.min(text.len())).rfind(|&at| text.is_char_boundary(at));
+        let text = &text[..end.unwrap_or(0)];
         line.push(format!("{}\n", terminal::line(text)).as_bytes());
     }
 

@@ -14,3 +14,7 @@ pub const CONTENT_DIR: &str = "content";
 
 /// Directory of replicated stores, below the data directory.
 pub const STORES_DIR: &str = "stores";
+/// Extension of the file of a store.
+pub const STORE_EXTENSION: &str = "redb";
+/// Extension of the mark beside such a file that has moved to another directory.
+pub const STORE_MOVED_EXTENSION: &str = "moved";

@@ -133,6 +133,14 @@ impl<'a> CallingProgram<'a> {
         // A host that is down must not prevent a larger quota.
         refusals.retain(|(host, fault)| is_new(*host) || fault.code == Code::Quota);
 
+        if params.found {
+            let mut holders = self.holders_without_table(&params.app).await?;
+            holders.retain(|holder| *holder != me && !others.contains(holder));
+            let answers = node.stores.check_hosts(overlay, owner, &table, &holders);
+            let answers = answers.await.into_iter();
+            refusals.extend(answers.filter(|(_, fault)| fault.code == Code::Exists));
+        }
+
         // The owner's own node needs no `--hosting`.
         if !own.is_empty()
             && let Err(cause) = node.env.check_room(overlay, table.bytes_max)
@@ -147,6 +155,17 @@ impl<'a> CallingProgram<'a> {
             node.stores.found(overlay, &table).await?;
         }
         Ok(Empty {})
+    }
+
+    /// The nodes that would be the hosts of a store whose table an update has dropped.
+    async fn holders_without_table(self, app: &str) -> Result<Vec<NodeId>, Fault> {
+        let name = parse_app(app)?;
+        let holders = self.ctx.handle.ask(move |core| {
+            let spec = &core.site().app(&name).ok()?.app.spec;
+            let content = spec.content.as_ref().filter(|_| spec.may_hide_store())?;
+            Some(content.hosts.iter().map(|host| host.node).collect())
+        });
+        Ok(holders.await?.unwrap_or_default())
     }
 
     async fn load(self, params: StateLoad) -> Result<Empty, Fault> {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `OVERLAY-GROUP.redb` | a copy |
 //! | `OVERLAY-GROUP.old` | a damaged or outdated one |
+//! | `OVERLAY-GROUP.moved` | nothing; the copy has moved here, and so is no backup |
 //! | `OVERLAY.spec` | the last spec with its table, which a released tool may since have dropped |
 
 use std::{
@@ -16,7 +17,7 @@ use std::{
 };
 
 use opus_config::{
-    state::{self, STORES_DIR, StateDir},
+    state::{self, STORE_EXTENSION, STORE_MOVED_EXTENSION, STORES_DIR, StateDir},
     wall_clock,
 };
 use opus_core::OverlayId;
@@ -27,9 +28,10 @@ use opus_transport::task::lock;
 const KEEP_TIME: Duration = Duration::from_secs(7 * 86_400);
 /// A file takes about twice its data, and the log up to half of the quota.
 const RESERVE_FACTOR: u64 = 3;
+/// What a file may take beyond its reservation, even at the disk limit.
+const SLACK_BYTES: u64 = 16 << 20;
 const RECORD_BYTES_MAX: usize = 64 << 10;
 
-const COPY_EXTENSION: &str = "redb";
 const SPARE_EXTENSION: &str = "old";
 const RECORD_EXTENSION: &str = "spec";
 
@@ -37,8 +39,11 @@ const RECORD_EXTENSION: &str = "spec";
 pub(super) struct StoreFiles {
     state: StateDir,
     dir: PathBuf,
-    /// For each application with a file: the bytes that its current copy has or reserves.
+    /// For each application with a file: the bytes that its current copy reserves, or else those of
+    /// its largest file. A new copy may count on them, or a restore would need twice the room.
     reserved: Mutex<BTreeMap<OverlayId, u64>>,
+    /// The copies that are larger than their reservation.
+    outgrown: Mutex<BTreeSet<StoreId>>,
     /// The records that are on disk.
     saved: Mutex<BTreeMap<OverlayId, Arc<StoreApp>>>,
 }
@@ -59,6 +64,7 @@ impl StoreFiles {
             dir: state.path().join(STORES_DIR),
             state,
             reserved: Mutex::default(),
+            outgrown: Mutex::default(),
             saved: Mutex::default(),
         }
     }
@@ -90,7 +96,7 @@ impl StoreFiles {
     }
 
     pub(super) fn exists(&self, store: StoreId) -> bool {
-        self.path(store, COPY_EXTENSION).exists()
+        self.path(store, STORE_EXTENSION).exists()
     }
 
     /// Errors: the bytes that `limits.disk` lacks for a store with this quota.
@@ -106,31 +112,38 @@ impl StoreFiles {
         }
     }
 
+    /// Whether the copy must stop, because its leader could otherwise fill the disk.
+    pub(super) fn is_overfull(&self, store: StoreId) -> bool {
+        lock(&self.outgrown).contains(&store) && self.state.room_for_stores() == 0
+    }
+
     pub(super) fn open(&self, store: StoreId) -> io::Result<StoreFile> {
         state::create_dir(&self.dir)?;
         let mut options = opus_keys::sys::private_file();
         let file = options
             .read(true)
             .truncate(false)
-            .open(self.path(store, COPY_EXTENSION))?;
+            .open(self.path(store, STORE_EXTENSION))?;
+
+        let is_moved = fs::remove_file(self.path(store, STORE_MOVED_EXTENSION)).is_ok();
 
         // A vote is only as durable as the name of its file.
         state::sync_dir(&self.dir)?;
         state::sync_dir(self.state.path())?;
         lock(&self.reserved).entry(store.overlay).or_default();
-        StoreFile::of(file)
+        StoreFile::of(file).map(|file| StoreFile { is_moved, ..file })
     }
 
     pub(super) fn set_aside(&self, store: StoreId) -> io::Result<()> {
         let spare = self.path(store, SPARE_EXTENSION);
-        fs::rename(self.path(store, COPY_EXTENSION), &spare)?;
+        fs::rename(self.path(store, STORE_EXTENSION), &spare)?;
 
         let now = SystemTime::UNIX_EPOCH + wall_clock::since_1970();
         File::options().write(true).open(spare)?.set_modified(now)
     }
 
     /// All files of an application, the last used first.
-    pub(super) fn open_all(&self, overlay: OverlayId) -> Vec<StoreFile> {
+    pub(super) fn open_all(&self, overlay: OverlayId) -> Vec<(StoreId, StoreFile)> {
         let mut files = self.list();
         files.retain(|file| file.store.overlay == overlay);
         files.sort_by_key(|file| std::cmp::Reverse(file.modified));
@@ -138,7 +151,10 @@ impl StoreFiles {
         let open = |file: &ListedFile| {
             StoreFile::of(File::options().read(true).write(true).open(&file.path)?)
         };
-        files.iter().filter_map(|file| open(file).ok()).collect()
+        files
+            .iter()
+            .filter_map(|file| Some((file.store, open(file).ok()?)))
+            .collect()
     }
 
     /// Deletes banned and expired files, reserves space, and records `apps`. Returns the warnings.
@@ -151,6 +167,7 @@ impl StoreFiles {
     ) -> Vec<String> {
         let mut warnings = Vec::new();
         let mut reserved = BTreeMap::new();
+        let mut outgrown = BTreeSet::new();
         let mut unwritten_bytes = 0;
 
         for file in self.list() {
@@ -174,11 +191,15 @@ impl StoreFiles {
                 }
             }
 
-            let bytes: &mut u64 = reserved.entry(overlay).or_default();
-            if let Some(app) = app.filter(|app| is_in_use && app.id() == file.store) {
-                *bytes = file.bytes.max(RESERVE_FACTOR * app.table.bytes_max);
-                unwritten_bytes += *bytes - file.bytes;
+            let current = app.filter(|app| is_in_use && app.id() == file.store);
+            let reservation = current.map_or(0, |app| RESERVE_FACTOR * app.table.bytes_max);
+            unwritten_bytes += reservation.saturating_sub(file.bytes);
+            if is_in_use && file.bytes > reservation + SLACK_BYTES {
+                outgrown.insert(file.store);
             }
+
+            let bytes: &mut u64 = reserved.entry(overlay).or_default();
+            *bytes = reservation.max(file.bytes).max(*bytes);
         }
 
         // A copy that is starting may have created its file since.
@@ -186,6 +207,7 @@ impl StoreFiles {
             reserved.entry(store.overlay).or_default();
         }
         *lock(&self.reserved) = reserved;
+        *lock(&self.outgrown) = outgrown;
         self.state.reserve_for_stores(unwritten_bytes);
 
         if let Err(error) = self.record(apps) {
@@ -236,7 +258,7 @@ impl StoreFiles {
                     .ok()?,
                 path,
             };
-            (is_spare || has_extension(&file.path, COPY_EXTENSION)).then_some(file)
+            (is_spare || has_extension(&file.path, STORE_EXTENSION)).then_some(file)
         };
         self.paths().filter_map(describe).collect()
     }
@@ -298,6 +320,57 @@ mod tests {
         assert_eq!(StoreFiles::new(state).load(), apps);
     }
 
+    /// A directory with a limit of 50 MiB, whose copy of [`app`] has `mib`.
+    fn with_file(dir: &Path, mib: usize) -> StoreFiles {
+        let files = StoreFiles::new(StateDir::open(dir).unwrap());
+        files.open(app().id()).unwrap();
+        fs::write(files.path(app().id(), STORE_EXTENSION), vec![1; mib << 20]).unwrap();
+        files.state.enforce(50 << 20);
+        files
+    }
+
+    fn sweep(files: &StoreFiles, running: &[StoreId]) {
+        let apps = BTreeMap::from([(app().id().overlay, app())]);
+        let running = running.iter().copied().collect();
+        files.sweep(&apps, &running, &BTreeSet::new(), Duration::ZERO);
+    }
+
+    #[test]
+    fn replaced_file_leaves_room_for_its_successor_only() {
+        let temp = tempfile::tempdir().unwrap();
+        let files = with_file(temp.path(), 25);
+        sweep(&files, &[]);
+
+        assert_eq!(files.check_room(app().id().overlay, 10 << 20), Ok(()));
+        assert!(files.check_room(OverlayId(1), 10 << 20).is_err());
+    }
+
+    #[test]
+    fn copy_stops_only_beyond_both_its_reservation_and_the_limit() {
+        let (temp, store) = (tempfile::tempdir().unwrap(), app().id());
+        let files = with_file(temp.path(), 60);
+        sweep(&files, &[store]);
+        assert!(files.is_overfull(store));
+
+        files.state.enforce(100 << 20);
+        assert!(!files.is_overfull(store));
+
+        fs::write(files.path(store, STORE_EXTENSION), vec![1; 30 << 20]).unwrap();
+        files.state.enforce(10 << 20);
+        sweep(&files, &[store]);
+        assert!(!files.is_overfull(store));
+    }
+
+    #[test]
+    fn mark_of_a_move_counts_once() {
+        let (temp, store) = (tempfile::tempdir().unwrap(), app().id());
+        let files = with_file(temp.path(), 0);
+        fs::write(files.path(store, STORE_MOVED_EXTENSION), []).unwrap();
+
+        assert!(files.open(store).unwrap().is_moved);
+        assert!(!files.open(store).unwrap().is_moved);
+    }
+
     #[test]
     fn only_a_known_unused_copy_expires_and_a_banned_one_goes_at_once() {
         let temp = tempfile::tempdir().unwrap();
@@ -308,8 +381,9 @@ mod tests {
         let stays =
             |days: u64, apps: &BTreeMap<_, _>, running: &[StoreId], banned: &[OverlayId]| {
                 files.open(store).unwrap();
-                let used_at = wall_clock::since_1970() - Duration::from_secs(days * 86_400);
-                let file = File::open(files.path(store, COPY_EXTENSION)).unwrap();
+                let used_at =
+                    wall_clock::since_1970().saturating_sub(Duration::from_secs(days * 86_400));
+                let file = File::open(files.path(store, STORE_EXTENSION)).unwrap();
                 file.set_modified(SystemTime::UNIX_EPOCH + used_at).unwrap();
 
                 let running = running.iter().copied().collect();

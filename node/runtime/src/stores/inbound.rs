@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, io, pin::pin, sync::Arc, time::Duration};
 use futures::{AsyncReadExt, FutureExt, StreamExt, io::BufReader, stream};
 use libp2p::Stream;
 use opus_core::NodeId;
-use opus_store::Stores;
+use opus_store::{ReadTurns, Stores};
 use opus_transport::task::spawn;
 use tokio::{
     sync::{Semaphore, mpsc},
@@ -84,7 +84,7 @@ async fn serve_substream(
 ) -> io::Result<()> {
     let (input, output) = socket.split();
     let input = BufReader::with_capacity(READ_BUFFER_BYTES, input);
-    let (stores, bytes) = (&stores, &limits.bytes);
+    let (stores, bytes, turns) = (&stores, &limits.bytes, &ReadTurns::default());
 
     let requests = stream::unfold(input, |mut input| async move {
         let header = timeout(READ_TIMEOUT, Header::read(&mut input))
@@ -110,7 +110,7 @@ async fn serve_substream(
     .boxed();
     // With tokio's budget, a request could be suspended before it has taken its place in line.
     let replies = requests.map(|(Frame { number, message }, memory)| {
-        let reply = stores.serve(peer, message).boxed();
+        let reply = stores.serve(peer, message, turns).boxed();
         unconstrained(reply).map(move |message| {
             drop(memory);
             Frame { number, message }

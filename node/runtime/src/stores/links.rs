@@ -179,8 +179,8 @@ impl LaneLink {
                 biased;
                 Some(reply) = replies.next() => {
                     let Frame { number, message } = reply?;
-                    let waiting = pending.remove(&number).ok_or(io::ErrorKind::InvalidData)?;
-                    drop(waiting.send(Ok(message)));
+                    let caller = pending.remove(&number).ok_or(io::ErrorKind::InvalidData)?;
+                    drop(caller.send(Ok(message)));
                     heard_at = Instant::now();
                 }
                 Some((place, Request { message, reply })) = next, if has_room => {

@@ -68,6 +68,13 @@ impl<'a> StoreChange<'a> {
                 ));
                 StorePlan::founding(generation, draw_group()?, wishes, node)
             }
+            // Only its hosts would know of such a store, and nothing else names them.
+            None if wishes.hosts.is_empty()
+                && known.is_some_and(|spec| spec.may_hide_store() && spec.content.is_none()) =>
+            {
+                let message = "this node cannot tell whether the service has a store already";
+                return Err(Failure::usage(message).help("name its hosts with --host"));
+            }
             None => StorePlan::founding(1, draw_group()?, wishes, node),
         };
         Ok(Self {
@@ -150,7 +157,8 @@ impl<'a> StoreChange<'a> {
 
         // An interrupted command may have added hosts.
         let view = glance(self.client, self.owner, app).await;
-        Ok(view.is_some_and(|view| !is_settled(&view, &table)))
+        let has_named_hosts = !self.plan.wishes.hosts.is_empty();
+        Ok(view.map_or(has_named_hosts, |view| !is_settled(&view, &table)))
     }
 
     /// Waits until exactly the table's hosts vote, and then lets the former ones go.
@@ -189,7 +197,7 @@ impl<'a> StoreChange<'a> {
                     if Distance::of(&view) < least {
                         (least, progressed) = (Distance::of(&view), Instant::now());
                     }
-                    if view.hosts.iter().any(|host| host.role == "joining") {
+                    if has_role(&view, "leader") && has_role(&view, "joining") {
                         patience = COPY_TIMEOUT;
                     }
                     super::show::progress(&view)
@@ -229,7 +237,7 @@ pub(in crate::cli) async fn recover_table(
     let Some(view) = view_without_table(client, owner, spec).await? else {
         return Ok(());
     };
-    if !view.hosts.iter().any(|host| host.role == "leader") {
+    if !has_role(&view, "leader") {
         let name = &spec.name;
         let message = format!(
             "an earlier update has dropped the table [state] of {name}, which only a majority of \
@@ -245,7 +253,8 @@ pub(in crate::cli) async fn recover_table(
     Ok(())
 }
 
-/// The view of the store that `spec` has although it lacks the table, if any.
+/// The view of the store that `spec` has although it lacks the table, or has that of a replaced
+/// generation.
 pub(super) async fn view_without_table(
     client: &Client,
     owner: &Owner,
@@ -253,12 +262,21 @@ pub(super) async fn view_without_table(
 ) -> Result<Option<StateView>, Failure> {
     // A store needs `[access]`, which no update can drop.
     let may_have_store = spec.access.is_some() && !spec.retired;
-    if spec.state.is_some() || !may_have_store || !client.has_feature(STATE_FEATURE) {
+    if !may_have_store || !client.has_feature(STATE_FEATURE) {
         return Ok(None);
     }
 
     let app = owner.app(&spec.name)?.to_string();
-    match view_of(client, owner, &app, spec).await {
+    let view = view_of(client, owner, &app, spec);
+    if let Some(table) = &spec.state {
+        let view = timeout(GLANCE_TIMEOUT, view)
+            .await
+            .ok()
+            .and_then(Result::ok);
+        return Ok(view.filter(|view| view.generation > table.generation));
+    }
+
+    match view.await {
         Ok(view) => Ok(Some(view)),
         Err(CallError::Fault(fault)) if fault.code == Code::NotFound => Ok(None),
         Err(error) => {
@@ -302,6 +320,10 @@ async fn view_of(
     let mut params = StateShow::new(app);
     params.permit = Some(owner.store_permit(client, spec));
     client.state_show(&params).await
+}
+
+fn has_role(view: &StateView, role: &str) -> bool {
+    view.hosts.iter().any(|host| host.role == role)
 }
 
 /// The leader may still follow an earlier table, for which it reports `settled`.

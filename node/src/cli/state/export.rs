@@ -66,8 +66,8 @@ pub(super) async fn export(global: &Global, args: &ExportArgs) -> Result<Exit, F
         written.sync_all()?;
     }
     note(&format!(
-        "exported revision {}: {totals}; the export is not encrypted",
-        header.rev
+        "exported revision {} of generation {}: {totals}; the export is not encrypted",
+        header.rev, header.generation
     ));
     Ok(Exit::Done)
 }

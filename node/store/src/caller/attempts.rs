@@ -98,7 +98,11 @@ impl Caller<'_> {
     fn ask(&self, host: NodeId, call: &StoreCall) -> BoxFuture<'_, Reply> {
         let env = &*self.stores.env;
         if host == env.me() {
-            return self.stores.attempt(host, self.store, call.clone()).boxed();
+            let turns = &self.stores.local_reads;
+            return self
+                .stores
+                .attempt(host, self.store, call.clone(), turns)
+                .boxed();
         }
 
         let ask = Ask::Call(self.permit.clone(), call.clone());
@@ -126,7 +130,7 @@ impl Failures {
             )
         } else if all_have(Code::Denied) {
             (Code::Denied, "the hosts refuse this node")
-        } else if all_have(Code::Busy) {
+        } else if self.causes.values().any(|fault| fault.code == Code::Busy) {
             (Code::Busy, "the hosts are busy")
         } else {
             (

@@ -29,7 +29,7 @@ impl Store {
         write.check().map_err(|fault| fault.code)?;
 
         let stored = |key: &EntryKey| Ok(self.values.get(key).cloned());
-        let effect = decide(&write, &self.totals, stored).unwrap();
+        let effect = decide(&write, &self.totals, stored).map_err(|_| Code::Internal)?;
         let effect = effect.map_err(|fault| fault.code)?;
 
         self.totals = effect.totals;

@@ -1,6 +1,6 @@
 //! Passes the Raft messages of other members to openraft.
 
-use std::io;
+use std::{io, sync::Arc};
 
 use openraft::{
     async_runtime::watch::WatchReceiver as _,
@@ -15,6 +15,10 @@ use crate::{
     storage::{Row, SnapshotRows, Summary},
     wire::{Answer, Header, RaftAnswer, RaftAsk, Reply, unavailable},
 };
+
+/// A follower takes no entries while its log is larger. It compacts what it has applied, so this
+/// bounds what one commit loads into memory. An honest leader's backlog is far smaller.
+const LOG_BYTES_MAX: u64 = 96 << 20;
 
 /// The next page of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,6 +100,8 @@ impl RunningCopy {
         }
         if !rpc.vote.committed {
             return Err(io::Error::other("the sender has won no election"));
+        } else if !rpc.entries.is_empty() && self.log.bytes() > LOG_BYTES_MAX {
+            return Err(io::Error::other("it has yet to apply the earlier entries"));
         }
 
         let result = self.raft.append_entries(rpc).await;
@@ -129,7 +135,7 @@ impl RunningCopy {
         rows: Vec<Row>,
         summary: Option<Box<Summary>>,
     ) -> io::Result<Vote> {
-        let mut expected = self.incoming.lock().await;
+        let mut expected = Arc::clone(&self.incoming).lock_owned().await;
         let own_vote = self.raft.metrics().borrow_watched().vote;
         if own_vote > vote {
             return Ok(own_vote);
@@ -137,19 +143,25 @@ impl RunningCopy {
             return Err(io::Error::other("it lacks the previous page"));
         }
 
-        *expected = None;
-        self.machine.receive(page.number == 0, rows).await?;
-        let Some(summary) = summary else {
-            let number = page.number + 1;
-            *expected = Some(Transfer { number, ..page });
-            return Ok(vote);
-        };
+        // The disk goes on if the sender gives up, so the lock must outlive this call. Otherwise
+        // the rows of two transfers could mix.
+        let (machine, raft) = (self.machine.clone(), self.raft.clone());
+        let stored = tokio::spawn(async move {
+            *expected = None;
+            machine.receive(page.number == 0, rows).await?;
+            let Some(summary) = summary else {
+                let number = page.number + 1;
+                *expected = Some(Transfer { number, ..page });
+                return Ok(vote);
+            };
 
-        let snapshot = SnapshotOf::<Types, _> {
-            meta: summary.meta()?,
-            snapshot: SnapshotRows::Received,
-        };
-        let installed = self.raft.install_full_snapshot(vote, snapshot).await;
-        Ok(installed.map_err(io::Error::other)?.vote)
+            let snapshot = SnapshotOf::<Types, _> {
+                meta: summary.meta()?,
+                snapshot: SnapshotRows::Received,
+            };
+            let installed = raft.install_full_snapshot(vote, snapshot).await;
+            Ok(installed.map_err(io::Error::other)?.vote)
+        });
+        stored.await.map_err(io::Error::other)?
     }
 }

@@ -40,7 +40,8 @@ impl RunningCopy {
     }
 
     pub(super) fn update_can_rejoin(&self) {
-        let can_rejoin = self.app().is_some_and(|app| app.can_rejoin());
+        let voters = self.raft.voter_ids().count();
+        let can_rejoin = self.app().is_some_and(|app| app.can_rejoin(voters));
         self.transport
             .can_rejoin
             .store(can_rejoin, Ordering::Relaxed);
@@ -93,6 +94,8 @@ impl RunningCopy {
                 return failure;
             } else if self.transport.is_outdated() {
                 return damaged("it is older than what this host has confirmed");
+            } else if let Err(refusal) = self.env().check_size(self.transport.store) {
+                return refusal;
             } else if let Err(fatal) = running.and(self.compact().await) {
                 return io::Error::other(fatal);
             }
@@ -141,6 +144,7 @@ impl RunningCopy {
         last_to_drop(&applied, self.log.bytes(), quota, slowest)
     }
 
+    #[expect(clippy::infinite_loop, reason = "its caller cancels it")]
     async fn serve_rounds(&self) -> Infallible {
         loop {
             let wait = lock(&self.freshness).next_round_in(self.env().now());
@@ -156,6 +160,7 @@ impl RunningCopy {
         }
     }
 
+    #[expect(clippy::infinite_loop, reason = "its caller cancels it")]
     async fn greet_members(&self) -> Infallible {
         let mut all_due_at = Duration::ZERO;
         loop {
@@ -178,6 +183,7 @@ impl RunningCopy {
         }
     }
 
+    #[expect(clippy::infinite_loop, reason = "its caller cancels it")]
     async fn follow_spec(&self) -> Infallible {
         loop {
             match self.under_one_leader(self.take_step()).await {
@@ -199,7 +205,8 @@ impl RunningCopy {
         };
 
         // The members follow the log, so a leader with an older spec undoes nothing.
-        if app.version >= settings.version && !settings.agree_with(&app.table) {
+        let is_outdated = settings.version == 0 || !settings.agree_with(&app.table);
+        if app.version >= settings.version && is_outdated {
             let settings = Settings::new(&app.table, app.version);
             return self
                 .commit(&Command::Configure(settings))

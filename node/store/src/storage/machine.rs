@@ -60,6 +60,12 @@ impl Summary {
         self.applied.map_or(0, LogIdForm::index)
     }
 
+    /// The number of voters, before and after a change that is under way.
+    pub(crate) fn voters(&self) -> usize {
+        let membership = self.membership.as_ref();
+        membership.map_or(0, |(_, members)| members.voters())
+    }
+
     pub(crate) fn meta(&self) -> io::Result<SnapshotMeta> {
         let last_membership = match self.membership.clone() {
             Some((id, members)) => StoredMembership::new(Some(id.into()), members.try_into()?),

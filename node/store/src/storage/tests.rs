@@ -63,6 +63,10 @@ impl Environment for Alone {
         Box::pin(async { Ok(()) })
     }
 
+    fn check_size(&self, _: StoreId) -> io::Result<()> {
+        Ok(())
+    }
+
     fn has_file(&self, _: StoreId) -> bool {
         false
     }
@@ -75,7 +79,7 @@ impl Environment for Alone {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    fn open_spares(&self, _: OverlayId) -> Vec<StoreFile> {
+    fn open_spares(&self, _: OverlayId) -> Vec<(StoreId, StoreFile)> {
         Vec::new()
     }
 
@@ -217,4 +221,24 @@ async fn changed_cut_and_foreign_files_count_as_damaged() {
             .index(),
         2
     );
+}
+
+#[test]
+fn moved_file_is_no_copy_from_then_on() {
+    let dir = tempfile::tempdir().unwrap();
+    let is_copied = |birth, is_moved| {
+        let mut options = File::options();
+        options.read(true).write(true).create(true);
+        let file = StoreFile {
+            birth: Some(birth),
+            is_moved,
+            ..StoreFile::of(options.open(dir.path().join("store")).unwrap()).unwrap()
+        };
+        Disk::open(Arc::new(Alone), file).unwrap().is_copied()
+    };
+
+    assert!(!is_copied(1, false));
+    assert!(!is_copied(2, true));
+    assert!(!is_copied(2, false));
+    assert!(is_copied(3, false));
 }

@@ -113,6 +113,15 @@ async fn released_version_neither_hosts_nor_harms_a_store() {
     assert!(table(&bench).await.is_null());
     assert_eq!(bench.text("--socket b/s state get api k").await, "one");
 
+    // A node that never saw the table asks the holders before it founds a store.
+    let _later = bench.join("d", &host, "").await;
+    until("the spec", async || {
+        code(&bench.run("--socket d/s app show api").await) == 0
+    })
+    .await;
+    let create = "--socket d/s state create api";
+    bench.fails(create, 1, "knows a store of this name").await;
+
     own(&bench, &format!("{DEPLOY} --state")).await;
     assert_eq!(table(&bench).await, founded);
     assert_eq!(own(&bench, "state get api k").await, "one");

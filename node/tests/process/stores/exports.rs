@@ -111,3 +111,25 @@ async fn backup_of_a_node_neither_has_nor_harms_its_stores() {
     node.start().await;
     assert_eq!(own(&bench, "state get api k").await, "swordfish");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn host_with_a_lost_copy_does_not_export_a_replaced_generation() {
+    let (bench, mut node) = with_store("").await;
+    let (from, hosts) = (node.id().await, host_flags(&[&node]).await);
+    own(&bench, "state set api k one").await;
+    export(&bench, "").await;
+    own(&bench, &format!("state restore api saved {hosts} --yes")).await;
+    let group = table(&bench).await["group"].as_u64().unwrap();
+
+    node.stop().await;
+    let files = fs::read_dir(bench.path("a/d/stores")).unwrap().flatten();
+    let current = files
+        .map(|file| file.path())
+        .find(|path| path.to_string_lossy().contains(&format!("{group:016x}")));
+    fs::remove_file(current.unwrap()).unwrap();
+    node.start().await;
+
+    let line = format!("state export api --from {from}");
+    own_fails(&bench, &line, 6, "no readable copy").await;
+}

@@ -112,3 +112,27 @@ async fn revoking_or_banning_at_a_host_warns() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn node_that_never_saw_the_table_founds_no_second_store() {
+    let (bench, owner) = with_store("").await;
+    own(&bench, "state set api k one").await;
+    let spec = "name = \"api\"\nkind = \"service\"\nversion = 9\n[access]\nserve = \"owner\"\n";
+    bench.replace("api.toml", spec);
+    let sign = "app sign api.toml --key .config/opus/owner.key --out api.app";
+    own(&bench, sign).await;
+    own(&bench, "app update api.app").await;
+
+    let _late = bench.join("b", &owner, "").await;
+    until("the spec", async || {
+        code(&bench.run("--socket b/s app show api").await) == 0
+    })
+    .await;
+    let create = "--socket b/s state create api";
+    bench.fails(create, 2, "--host").await;
+    let line = format!("{create} {}", host_flags(&[&owner]).await);
+    bench.fails(&line, 1, "knows a store of this name").await;
+
+    assert_eq!(own(&bench, "state get api k").await, "one");
+}

@@ -16,7 +16,7 @@ use futures::{FutureExt as _, future::BoxFuture};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::{Request, Response, header::RETRY_AFTER};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use tokio_rustls::rustls::ClientConfig;
 
 use crate::{PEM_BYTES_MAX, client::read_roots, provider};
 

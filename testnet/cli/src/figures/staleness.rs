@@ -114,7 +114,8 @@ fn predict(hosts: u32, staleness: Duration) -> Quality {
         writes: 1.0,
         outage_s: OUTAGE.as_secs_f64(),
     };
-    let with_majority = availability(&sites, need, &Vec::from_iter(0..count));
+    let all: Vec<usize> = (0..count).collect();
+    let with_majority = availability(&sites, need, &all);
 
     // A host renews its copy at half the staleness, so a quarter has passed when an outage begins.
     let bridged = (0.75 * staleness.div_duration_f64(OUTAGE)).min(1.0);
