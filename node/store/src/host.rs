@@ -164,7 +164,7 @@ impl RunningCopy {
     /// Waits until the copy is as fresh as `age` demands, and includes the index `after`.
     pub(crate) async fn await_fresh(&self, age: Age, after: u64) -> Result<(), Fault> {
         if !self.has_data() {
-            return Err(unavailable("it has not received the store yet"));
+            return Err(no_data());
         }
         let Age::Within(staleness_ms) = age else {
             return Ok(());
@@ -337,4 +337,8 @@ impl RunningCopy {
 
 fn no_majority() -> Fault {
     unavailable("it reaches no majority")
+}
+
+fn no_data() -> Fault {
+    unavailable("it has not received the store yet")
 }

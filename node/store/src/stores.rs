@@ -281,7 +281,7 @@ impl Stores {
                 self.host(store)?.read(query, age, after, &turns.0).await
             }
             StoreCall::Survey => Ok(Answer::Survey(Box::new(
-                self.host(store)?.best_survey().await,
+                self.host(store)?.best_survey().await?,
             ))),
             StoreCall::Export {
                 cursor: Some(cursor),

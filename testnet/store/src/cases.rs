@@ -71,13 +71,11 @@ fn five_hundred_seeds_leave_linearizable_histories() {
     check_seeds((first..first + 500).inspect(|seed| println!("seed {seed}")));
 }
 
+/// A read may be stale, but need not be, so some seeds have a correct history.
 #[test]
 fn checker_finds_planted_stale_reads() {
-    let result = run_seed(1, 2_000);
-    assert!(
-        matches!(result, Err(SeedFailure::NotLinearizable(_))),
-        "{result:?}"
-    );
+    let is_found = |seed| matches!(run_seed(seed, 2_000), Err(SeedFailure::NotLinearizable(_)));
+    assert!((0..10).any(is_found));
 }
 
 #[test]
@@ -195,6 +193,22 @@ fn store_with_a_compacted_log_moves_to_other_hosts() {
         }
         assert_eq!(world.add(4, "n", 1).await, Ok(2));
         assert_eq!(local_value(&world, 5, "00399").await.unwrap().len(), 2_000);
+    });
+}
+
+#[test]
+fn new_host_without_a_leader_lets_another_describe_the_group() {
+    run(1, 5, async |world| {
+        world.create(&HOSTS, Some(0), QUOTA).await;
+        let leader = world.leader().await.unwrap();
+        world.cut(leader, 4);
+        world.move_to(&[1, 2, 3, 4]);
+        sleep(Duration::from_secs(10)).await;
+
+        let view = world.call(4, async |caller| Ok(caller.show().await)).await;
+        let hosts = view.unwrap().hosts;
+        let followers = hosts.iter().filter(|host| host.role == "follower");
+        assert_eq!(followers.count(), 2, "{hosts:?}");
     });
 }
 

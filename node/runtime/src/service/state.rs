@@ -307,7 +307,8 @@ fn denied(app: &StoreApp, me: NodeId, needed: StateRight) -> Fault {
     }
 
     let message = format!("this program has no permit to {role} the store of {name}");
-    let help = format!("the owner runs: opus-node app permit {name} --node {me} --role {role}");
+    let help =
+        format!("the owner runs: opus-node app permit {name} --node {me} --role {role} --key FILE");
     Fault::new(Code::Denied, message).help(help)
 }
 

@@ -24,6 +24,9 @@ use crate::runtime::Handle;
 const REQUESTS_MAX: usize = 1_024;
 /// Frames that wait for the substream.
 const FRAMES_MAX: usize = 16;
+/// Entries and pages without a reply, on a circuit. That is one ordered stream, in which a heartbeat
+/// waits for all that was sent before.
+const CIRCUIT_LOG_BYTES_MAX: usize = 128 << 10;
 /// Requests wait this long for a new link. Later ones fail at once, and so surely have no effect.
 const OPEN_PATIENCE: Duration = Duration::from_millis(1_500);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -52,6 +55,16 @@ pub(super) struct Links {
 struct Request {
     message: Bytes,
     reply: ReplySender,
+}
+
+/// The requests of one substream that have no reply yet.
+#[derive(Debug)]
+struct Unanswered {
+    /// Each has the size of its request.
+    callers: BTreeMap<u32, (ReplySender, usize)>,
+    last_number: u32,
+    bytes: usize,
+    bytes_max: usize,
 }
 
 struct LaneLink {
@@ -163,15 +176,14 @@ impl LaneLink {
             }
         ));
 
-        let mut pending: BTreeMap<u32, ReplySender> = BTreeMap::new();
-        let mut number = 0_u32;
+        let mut pending = Unanswered::new(self.lane, substream.is_relayed);
         let mut heard_at = Instant::now();
         let mut is_moving = false;
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
         while !(pending.is_empty() && (is_moving || self.used_at.elapsed() >= IDLE_TIME)) {
-            let has_room = !is_moving && pending.len() < REQUESTS_MAX;
+            let has_room = !is_moving && pending.has_room();
             let requests = &mut self.requests;
             let next = async { Some((sender.reserve().await.ok()?, requests.recv().await?)) };
 
@@ -179,7 +191,7 @@ impl LaneLink {
                 biased;
                 Some(reply) = replies.next() => {
                     let Frame { number, message } = reply?;
-                    let caller = pending.remove(&number).ok_or(io::ErrorKind::InvalidData)?;
+                    let caller = pending.remove(number).ok_or(io::ErrorKind::InvalidData)?;
                     drop(caller.send(Ok(message)));
                     heard_at = Instant::now();
                 }
@@ -189,8 +201,7 @@ impl LaneLink {
                         heard_at = self.used_at;
                     }
                     if !reply.is_closed() {
-                        number = number.wrapping_add(1);
-                        pending.insert(number, reply);
+                        let number = pending.insert(reply, message.len());
                         place.send(Frame { number, message });
                     }
                 }
@@ -204,6 +215,45 @@ impl LaneLink {
             }
         }
         Ok(())
+    }
+}
+
+impl Unanswered {
+    fn new(lane: StoreLane, is_relayed: bool) -> Self {
+        let bytes_max = if is_relayed && lane == StoreLane::Log {
+            CIRCUIT_LOG_BYTES_MAX
+        } else {
+            usize::MAX
+        };
+
+        Self {
+            callers: BTreeMap::new(),
+            last_number: 0,
+            bytes: 0,
+            bytes_max,
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.callers.is_empty()
+    }
+
+    fn has_room(&self) -> bool {
+        self.callers.len() < REQUESTS_MAX && self.bytes < self.bytes_max
+    }
+
+    /// Returns the number of the request.
+    fn insert(&mut self, caller: ReplySender, bytes: usize) -> u32 {
+        self.last_number = self.last_number.wrapping_add(1);
+        self.callers.insert(self.last_number, (caller, bytes));
+        self.bytes += bytes;
+        self.last_number
+    }
+
+    fn remove(&mut self, number: u32) -> Option<ReplySender> {
+        let (caller, bytes) = self.callers.remove(&number)?;
+        self.bytes -= bytes;
+        Some(caller)
     }
 }
 
@@ -245,4 +295,26 @@ async fn open(handle: Handle, peer: NodeId) -> Option<OpenSubstream> {
         sleep(POLL_INTERVAL).await;
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_entries_on_a_circuit_wait_for_earlier_replies() {
+        for (lane, is_relayed, has_room) in [
+            (StoreLane::Log, true, false),
+            (StoreLane::Log, false, true),
+            (StoreLane::Calls, true, true),
+        ] {
+            let mut pending = Unanswered::new(lane, is_relayed);
+            let number = pending.insert(oneshot::channel().0, CIRCUIT_LOG_BYTES_MAX);
+            assert_eq!(pending.has_room(), has_room, "{lane:?}");
+
+            assert!(pending.remove(number).is_some());
+            assert!(pending.remove(number).is_none());
+            assert!(pending.is_empty() && pending.has_room());
+        }
+    }
 }

@@ -113,7 +113,12 @@ pub(super) async fn put_in_force(
             picks_hosts: false,
         };
         let lines = spread.wait(&mut app).await?;
-        for line in lines.iter().filter(|line| !line.ready) {
+        // The deploying node is listed too, but need not run the component.
+        let is_host = |node: &str| table.hosts.iter().any(|host| host.to_string() == node);
+        for line in lines
+            .iter()
+            .filter(|line| !line.ready && is_host(&line.node))
+        {
             let problem = line.problem.as_deref().unwrap_or("it has no copy yet");
             warn(&format!(
                 "{} cannot run the component: {problem}",

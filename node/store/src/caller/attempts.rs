@@ -19,7 +19,8 @@ use crate::{
 
 /// Time after which the next host is asked as well.
 const HEDGE_DELAY: Duration = Duration::from_secs(1);
-/// The same for each byte of a write: two hops at 4 Mbit/s.
+/// What a write adds for each byte of this node's waiting writes: two hops at 4 Mbit/s. They share
+/// one line, where second attempts would delay them all.
 const HEDGE_DELAY_PER_BYTE: Duration = Duration::from_micros(4);
 /// Pause before a host that has failed is asked again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -43,7 +44,13 @@ impl Caller<'_> {
         call: &StoreCall,
         hosts: &[NodeId],
     ) -> Result<Answered, Failures> {
-        let bytes = u32::try_from(call.bytes()).unwrap_or(u32::MAX);
+        let is_write = matches!(call, StoreCall::Write(_));
+        let bytes = if is_write {
+            self.shared.queue.bytes()
+        } else {
+            0
+        };
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         let hedge_delay = HEDGE_DELAY + HEDGE_DELAY_PER_BYTE * bytes;
 
         // For each host, when it may be asked. `None` while its attempt runs.

@@ -39,6 +39,11 @@ impl CallQueue {
         load.bytes += bytes;
         Ok(Place { queue: self, bytes })
     }
+
+    /// The size of all waiting writes.
+    pub(crate) fn bytes(&self) -> usize {
+        lock(&self.0).bytes
+    }
 }
 
 impl Drop for Place<'_> {
@@ -61,7 +66,10 @@ mod tests {
 
         let _small: Vec<_> = (1..CALLS_MAX).map(|_| queue.enter(0).unwrap()).collect();
         assert!(queue.enter(0).is_err());
+        assert_eq!(queue.bytes(), BYTES_MAX);
+
         drop(large);
+        assert_eq!(queue.bytes(), 0);
         assert!(queue.enter(1).is_ok());
     }
 }

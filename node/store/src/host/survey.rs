@@ -7,7 +7,7 @@ use opus_core::NodeId;
 use opus_ipc::message::Fault;
 use tokio::time::timeout;
 
-use super::RunningCopy;
+use super::{RunningCopy, no_data};
 use crate::{
     environment::{LinkError, StoreLane},
     raft::CopyId,
@@ -32,7 +32,9 @@ impl RunningCopy {
     }
 
     /// The leader's survey, since it has links to all members; or else this copy's own.
-    pub(crate) async fn best_survey(&self) -> Survey {
+    ///
+    /// Errors: the leader is silent, and this copy is too new to know who votes.
+    pub(crate) async fn best_survey(&self) -> Result<Survey, Fault> {
         let of_leader = async {
             let leader = self.leader().ok().filter(|&node| node != self.env().me())?;
             let reply = self
@@ -42,8 +44,9 @@ impl RunningCopy {
         };
 
         match tokio::join!(of_leader, self.survey()) {
-            (Some(Answer::Survey(survey)), _) => *survey,
-            (_, own) => own,
+            (Some(Answer::Survey(survey)), _) => Ok(*survey),
+            (_, own) if self.has_data() => Ok(own),
+            _ => Err(no_data()),
         }
     }
 
