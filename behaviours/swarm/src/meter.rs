@@ -99,7 +99,7 @@ impl Meter {
         self.budget().set_pace(self.0.clock.now(), bytes_per_s);
     }
 
-    /// Sets whether components of other owners run here. Default limits then cover all traffic.
+    /// Sets whether other owners' components or stores run here. Default limits then cover all.
     pub fn set_hosting(&self, hosts_others: bool) {
         self.budget().hosts_others = hosts_others;
     }

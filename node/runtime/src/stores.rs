@@ -129,6 +129,12 @@ impl NodeStores {
         is_own || self.env.files.has_any(app.id().overlay)
     }
 
+    fn holds_store_of_others(&self) -> bool {
+        let running = self.stores.running().into_iter();
+        let mut apps = running.filter_map(|store| self.stores.app(store.overlay));
+        apps.any(|app| !self.env.is_local_owner(&app.owner))
+    }
+
     async fn refresh(&self) -> Result<(), Stopped> {
         let mut known = self.known.lock().await;
         if known.swept_at.is_none() {
@@ -140,10 +146,11 @@ impl NodeStores {
 
         let versions = lock(&self.versions).clone();
         let overlays = known.apps.keys().copied().collect();
-        let rows = self
-            .env
-            .handle
-            .ask(move |core| spec_rows(core, &overlays, &versions));
+        let holds_others = self.holds_store_of_others();
+        let rows = self.env.handle.ask(move |core| {
+            core.set_holds_store_of_others(holds_others);
+            spec_rows(core, &overlays, &versions)
+        });
         let rows = rows.await?;
         let has_changed = rows.values().any(|row| row.changed.is_some());
 

@@ -61,6 +61,8 @@ pub(super) struct LimitState {
     /// The limit that last slowed down local programs, and when.
     slowed: Option<(&'static str, Time)>,
     slowed_logged: Option<Time>,
+    /// Whether a copy of another owner's store runs here.
+    pub(super) holds_store_of_others: bool,
 }
 
 impl LimitState {
@@ -74,6 +76,7 @@ impl LimitState {
             last_tick: (Time::ZERO, Totals::default()),
             slowed: None,
             slowed_logged: None,
+            holds_store_of_others: false,
         }
     }
 
@@ -113,7 +116,8 @@ impl LimitState {
         for (_, route) in ctx.peers.routes() {
             traffic.meter().count_idle(route, now - then);
         }
-        traffic.meter().set_hosting(hosts_others(ctx));
+        let is_hosting = self.holds_store_of_others || hosts_others(ctx);
+        traffic.meter().set_hosting(is_hosting);
         ctx.data.count_upload();
         let totals = traffic.meter().totals();
         self.last_tick = (now, totals);

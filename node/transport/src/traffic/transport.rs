@@ -39,7 +39,9 @@ use crate::net::{
     expiry::LocalExpiry,
     keep::LIVENESS_PROTOCOL,
     layers,
-    protocols::{DIRECT_PROTOCOL, TUNNEL_PROTOCOL, TUNNEL_PROTOCOL_2, TUNNEL_PROTOCOL_3},
+    protocols::{
+        DIRECT_PROTOCOL, STATE_PROTOCOL, TUNNEL_PROTOCOL, TUNNEL_PROTOCOL_2, TUNNEL_PROTOCOL_3,
+    },
 };
 
 /// Longest write of `fetch` that is a request, and not a part of a program.
@@ -122,6 +124,8 @@ enum StreamKind {
     /// Bytes of local programs that bypass the overlay: tunnels and direct messages.
     Tunnel,
     Fetch,
+    /// The messages of stores. Their heartbeats are control, and their data that of local programs.
+    Store,
     /// A circuit that this node relays for two others.
     Circuit,
     /// A circuit between this node and another one. Its encryption hides the protocols within.
@@ -159,6 +163,7 @@ impl StreamKind {
                 Self::Tunnel
             }
             Ok(Fetch::PROTOCOL | Spread::PROTOCOL) => Self::Fetch,
+            Ok(STATE_PROTOCOL) => Self::Store,
             Ok(name) if name == circuit.as_ref() => Self::Circuit,
             Ok(name) if name == own_circuit.as_ref() => Self::OwnCircuit,
             Ok(name) if name == ping::PROTOCOL_NAME.as_ref() => Self::Ping,
@@ -175,12 +180,14 @@ impl StreamKind {
     /// The priority of the next read, after one of `previous` bytes.
     fn read_priority(self, previous: usize) -> Priority {
         match self {
-            Self::OwnCircuit if previous > CIRCUIT_CONTROL_MAX => Priority::Local,
+            Self::OwnCircuit | Self::Store if previous > CIRCUIT_CONTROL_MAX => Priority::Local,
             Self::Frames | Self::Tunnel | Self::Fetch => Priority::Local,
             Self::Circuit => Priority::Others,
-            Self::Negotiating { .. } | Self::Ping | Self::Control | Self::OwnCircuit => {
-                Priority::Control
-            }
+            Self::Negotiating { .. }
+            | Self::Ping
+            | Self::Control
+            | Self::OwnCircuit
+            | Self::Store => Priority::Control,
         }
     }
 
@@ -188,7 +195,8 @@ impl StreamKind {
         match self {
             // The frame channel has waited for the frames' own priority before it took them.
             Self::Frames => Priority::Committed,
-            Self::Tunnel => Priority::Local,
+            Self::Store if bytes <= HEARTBEAT_MAX => Priority::Control,
+            Self::Tunnel | Self::Store => Priority::Local,
             Self::Fetch if bytes <= FETCH_REQUEST_MAX => Priority::Local,
             Self::Fetch | Self::Circuit => Priority::Others,
             Self::OwnCircuit if bytes > CIRCUIT_CONTROL_MAX => Priority::Local,
@@ -204,9 +212,12 @@ impl StreamKind {
     fn negotiation_priority(self) -> Priority {
         match self {
             Self::Negotiating { .. } | Self::Ping | Self::Frames => Priority::Heartbeat,
-            Self::Tunnel | Self::Fetch | Self::Circuit | Self::OwnCircuit | Self::Control => {
-                Priority::Control
-            }
+            Self::Tunnel
+            | Self::Fetch
+            | Self::Store
+            | Self::Circuit
+            | Self::OwnCircuit
+            | Self::Control => Priority::Control,
         }
     }
 }
@@ -439,6 +450,21 @@ mod tests {
             StreamKind::negotiate(&[200, 1, 2], true),
             StreamKind::Control
         );
+    }
+
+    /// As control, entries would starve membership, and the hosts that are behind circuits.
+    #[test]
+    fn data_of_a_store_waits_like_that_on_a_circuit_but_its_heartbeats_do_not() {
+        let store = StreamKind::of(STATE_PROTOCOL.as_bytes(), false);
+        let circuit = StreamKind::OwnCircuit;
+
+        assert_eq!(
+            store.write_priority(16 << 10),
+            circuit.write_priority(16 << 10)
+        );
+        assert_eq!(store.read_priority(16 << 10), Priority::Local);
+        assert_eq!(store.write_priority(150), Priority::Control);
+        assert_eq!(store.read_priority(150), Priority::Control);
     }
 
     #[tokio::test(start_paused = true)]

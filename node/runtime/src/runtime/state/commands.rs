@@ -237,6 +237,11 @@ impl Core {
         }
     }
 
+    /// Sets whether a copy of another owner's store runs here. Default limits then cover it.
+    pub(crate) const fn set_holds_store_of_others(&mut self, holds: bool) {
+        self.limits.holds_store_of_others = holds;
+    }
+
     /// Applies the connection limits, lists and bootstrap addresses of `options`, and closes the
     /// connections that the lists no longer admit. All other options need a restart.
     pub fn reconfigure(&mut self, options: NetOptions) {
