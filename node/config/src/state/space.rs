@@ -4,7 +4,8 @@
 //! deletes expendable files. The file `reserve` holds space for essential writes, and shrinks when
 //! one of them hits the limit or a full disk.
 //!
-//! A file counts with its length or its allocated blocks, whichever is larger.
+//! A file counts with its length or its allocated blocks, whichever is larger. A store's file
+//! counts with its blocks alone: it doubles its length long before it writes to the new half.
 //!
 //! The reserve and each of the ledger's two files may take an eighth of the limit, specs a sixth,
 //! and components half. Fetched programs, hosted content and spools get the rest. The account
@@ -24,7 +25,7 @@ use std::{
 
 use opus_keys::sys::{self, free_bytes};
 
-use super::layout::{COMPONENTS_DIR, CONTENT_DIR, CORRUPT_DIR, PROGRAMS_DIR};
+use super::layout::{COMPONENTS_DIR, CONTENT_DIR, CORRUPT_DIR, PROGRAMS_DIR, STORES_DIR};
 
 /// Allocation unit of common file systems.
 pub(super) const BLOCK_BYTES: u64 = 4 << 10;
@@ -415,6 +416,12 @@ fn measure(root: &Path) -> (u64, u64) {
     let mut entries_left = ENTRIES_MAX;
     while let Some((dir, of_component)) = unseen.pop() {
         let is_component_dir = dir.parent() == Some(&components);
+        let size = if dir == root.join(STORES_DIR) {
+            sys::allocated_bytes
+        } else {
+            size
+        };
+
         let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
         for entry in entries.take(entries_left) {
             entries_left -= 1;

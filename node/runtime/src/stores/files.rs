@@ -53,6 +53,7 @@ struct ListedFile {
     path: PathBuf,
     store: StoreId,
     is_spare: bool,
+    /// Its blocks. The length is up to twice as much.
     bytes: u64,
     /// Since 1970. Closing a file changes it.
     modified: Duration,
@@ -250,7 +251,7 @@ impl StoreFiles {
             let file = ListedFile {
                 store: StoreId::from((number(overlay)?, number(group)?)),
                 is_spare,
-                bytes: metadata.len(),
+                bytes: opus_keys::sys::allocated_bytes(&metadata),
                 modified: metadata
                     .modified()
                     .ok()?
@@ -359,6 +360,20 @@ mod tests {
         files.state.enforce(10 << 20);
         sweep(&files, &[store]);
         assert!(!files.is_overfull(store));
+    }
+
+    #[test]
+    fn unwritten_end_of_a_file_takes_no_room() {
+        let (temp, store) = (tempfile::tempdir().unwrap(), app().id());
+        let files = with_file(temp.path(), 20);
+        let path = files.path(store, STORE_EXTENSION);
+        let file = File::options().write(true).open(path).unwrap();
+        file.set_len(80 << 20).unwrap();
+
+        files.state.enforce(50 << 20);
+        sweep(&files, &[store]);
+        assert!(!files.is_overfull(store));
+        assert_eq!(files.check_room(OverlayId(1), 2 << 20), Ok(()));
     }
 
     #[test]

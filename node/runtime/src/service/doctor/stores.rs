@@ -62,7 +62,12 @@ pub(super) async fn check(node: &NodeStores) -> Option<Check> {
 }
 
 fn problem(app: &str, view: &StateView) -> Option<Problem> {
-    let hosts = view.hosts.iter().filter(|host| !host.leaving);
+    let has_leader = view.hosts.iter().any(|host| host.role == "leader");
+    // Without a leader, the hosts that are leaving still vote.
+    let hosts = view
+        .hosts
+        .iter()
+        .filter(|host| !(host.leaving && has_leader));
     let down = hosts
         .clone()
         .filter_map(|host| Some(format!("{}: {}", host.node, host.problem.as_ref()?)));
@@ -74,7 +79,7 @@ fn problem(app: &str, view: &StateView) -> Option<Problem> {
         format!(" ({})", down.join("; "))
     };
 
-    let (kind, cause, fix) = if view.hosts.iter().all(|host| host.role != "leader") {
+    let (kind, cause, fix) = if !has_leader {
         (
             ProblemKind::NoMajority,
             format!("the store of {app} has no majority and takes no writes; it misses {counts}"),
@@ -123,6 +128,25 @@ mod tests {
         view.hosts = roles.iter().map(host).collect();
         (view.bytes, view.bytes_max) = (bytes, 100);
         problem("api", &view).map(|problem| problem.kind)
+    }
+
+    #[test]
+    fn leaving_host_is_named_while_the_majority_needs_it() {
+        let mut leaving = StateHost::default();
+        leaving.leaving = true;
+        leaving.problem = Some("its disk is full".to_owned());
+        let mut view = StateView::default();
+        view.hosts = vec![leaving, StateHost::default()];
+        view.bytes_max = 100;
+        assert!(
+            problem("api", &view)
+                .unwrap()
+                .cause
+                .contains("disk is full")
+        );
+
+        "leader".clone_into(&mut view.hosts[1].role);
+        assert!(problem("api", &view).is_none());
     }
 
     #[test]
