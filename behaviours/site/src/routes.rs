@@ -29,7 +29,7 @@
 
 pub(crate) use self::router::{Router, Services};
 pub use self::{
-    clients::{Subscriptions, latency_ms, source_of},
+    clients::{Subscriptions, latency_ms, source_of, weights_at},
     exposure::{Accepted, Exposure, NodeAddresses, ProbeAddress, unique},
     failover::{Failover, SilentNodes},
     hosted::{HostedChoice, HostedReplicas, NewReplica, ReplicaReport},

@@ -8,11 +8,12 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use opus_apps::{AppKind, AppRef, PermitRole, overlay_of};
-use opus_core::{OverlayId, Time};
+use opus_core::{NodeId, OverlayId, Time};
+use opus_model::Position;
 
 use super::{
     demand::{ClientDemand, has_program, rate_after, slots_for},
-    replica::{Replica, ReplicaSource},
+    replica::{Replica, ReplicaSource, prefer_own},
 };
 use crate::{Command, Refusal, Site, access};
 
@@ -260,9 +261,29 @@ pub fn source_of(site: &Site, service: OverlayId) -> ReplicaSource {
     }
 }
 
+/// The weights of a service's `replicas` for the clients of the node `me`, which is at `place`.
+///
+/// A host of a store with stale reads prefers its own replica. One elsewhere would add the round
+/// trip that the staleness is meant to save.
+pub fn weights_at(
+    site: &Site,
+    service: OverlayId,
+    replicas: &[Replica],
+    me: NodeId,
+    place: Option<Position>,
+) -> Vec<f32> {
+    let mut weights = source_of(site, service).weigh(replicas, place, latency_ms(site, service));
+
+    let store = site.spec(service).and_then(|spec| spec.state.as_deref());
+    if store.is_some_and(|store| store.staleness_ms != Some(0) && store.has_host(me)) {
+        prefer_own(me, replicas, &mut weights);
+    }
+    weights
+}
+
 #[cfg(test)]
 mod tests {
-    use opus_core::{Contact, NodeId, Seed};
+    use opus_core::{Contact, Seed};
 
     use super::*;
     use crate::{Config, routes::Serving};

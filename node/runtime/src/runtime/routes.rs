@@ -16,7 +16,7 @@ use opus_apps::{AppRef, Permit, PermitRole};
 use opus_core::{OverlayId, Rng, Seed};
 use opus_site::{
     Command, Refusal, access,
-    routes::{Replica, Subscriptions, latency_ms, source_of},
+    routes::{Replica, Subscriptions, latency_ms, source_of, weights_at},
 };
 use rand::RngExt;
 use tokio::sync::watch;
@@ -143,11 +143,10 @@ fn set_replicas(ctx: &mut RuntimeCtx, service: &Subscription, replicas: &[Replic
     service.latency_ms.store(latency_ms, Ordering::Relaxed);
     let routes = replicas.iter().map(|it| addresses::for_clients(ctx, it));
     let place = Some(ctx.probe().coordinate().into());
-    let source = source_of(ctx.site(), service.overlay);
     service.found.send_replace(ReplicaSet {
         replicas: replicas.into(),
-        source,
-        weights: source.weigh(replicas, place, latency_ms).into(),
+        source: source_of(ctx.site(), service.overlay),
+        weights: weights_at(ctx.site(), service.overlay, replicas, ctx.me, place).into(),
         routes: routes.collect(),
         place,
     });

@@ -3,10 +3,11 @@
 use std::fs;
 
 use serde_json::{Value, json};
+use tokio::io::AsyncReadExt;
 
 use super::{AT_OWNER, HOSTING, host_flags, own, own_fails, own_json, table};
 use crate::{
-    bench::{Bench, Release, TCP, assert_has, code, ends, errors, until},
+    bench::{Bench, Release, TCP, assert_has, code, ends, errors, free_address, send_from, until},
     hosting::with_component,
 };
 
@@ -45,6 +46,44 @@ async fn updates_keep_the_store_while_a_host_is_down() {
     own(&bench, &format!("{DEPLOY} --allow none")).await;
     assert!(content(&bench).await["allow"].is_null());
     assert_eq!(own(&bench, "state get api k").await, "one");
+}
+
+/// The response of a local gateway to a request for `/`.
+async fn response_at(port: u16) -> Option<String> {
+    let request = "GET / HTTP/1.0\r\nHost: site.test\r\n\r\n";
+    let sent = send_from([127, 0, 0, 2], ([127, 0, 0, 1], port).into(), request).await;
+
+    let mut response = String::new();
+    sent.ok()?.read_to_string(&mut response).await.ok()?;
+    Some(response)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs opus-apphost; only waits"]
+async fn each_host_serves_its_own_gateway_if_reads_may_be_stale() {
+    let bench = with_component();
+    let [first, second, third] = bench.nodes(["a", "b", "c"], HOSTING).await;
+    let hosts = host_flags(&[&first, &second, &third]).await;
+    own(&bench, &format!("{DEPLOY} --state --staleness 10s {hosts}")).await;
+
+    let mut gateways = Vec::new();
+    for (name, node) in [("a", &first), ("b", &second), ("c", &third)] {
+        let port = free_address().port();
+        let line = format!("--socket {name}/s gateway add api http://site.test:{port}");
+        bench.text(&line).await;
+        gateways.push((port, node.id().await.to_string()));
+    }
+
+    until("ten local answers at each gateway", async || {
+        for (port, id) in gateways.iter().cycle().take(30) {
+            let response = response_at(*port).await.unwrap_or_default();
+            if !(response.contains("hello") && response.contains(id)) {
+                return false;
+            }
+        }
+        true
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
