@@ -12,8 +12,9 @@ use opus_core::{NodeId, OverlayId, Time};
 use opus_model::Position;
 
 use super::{
+    balance::ENOUGH,
     demand::{ClientDemand, has_program, rate_after, slots_for},
-    replica::{Replica, ReplicaSource, prefer_own},
+    replica::{Replica, ReplicaSource},
 };
 use crate::{Command, Refusal, Site, access};
 
@@ -25,6 +26,8 @@ const SITE_IDLE_POLLS: u32 = 3;
 const ACTIVE_POLLS: u32 = 10;
 /// Latency bound for a service whose spec is unknown: a delay that any user notices.
 const LATENCY_UNKNOWN_MS: u32 = 1_000;
+/// Weight factor of the other replicas, where a node prefers its own. They remain for failures.
+const OTHERS_FACTOR: f32 = 1e-6;
 /// Interval between Kademlia searches for one service.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a replica from Kademlia is used after it accepted a connection: two search intervals,
@@ -281,12 +284,48 @@ pub fn weights_at(
     weights
 }
 
+/// Makes the replica at `me` the first choice, unless it is overloaded.
+fn prefer_own(me: NodeId, replicas: &[Replica], weights: &mut [f32]) {
+    let has_room = |replica: &Replica| replica.load().is_none_or(|load| load <= ENOUGH);
+    let own = replicas
+        .iter()
+        .position(|replica| replica.contact.id == me && has_room(replica));
+
+    if let Some(own) = own {
+        for weight in &mut *weights {
+            *weight *= OTHERS_FACTOR;
+        }
+        weights[own] = 1.0;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use opus_core::{Contact, Seed};
 
     use super::*;
     use crate::{Config, routes::Serving};
+
+    #[test]
+    fn own_standby_comes_before_leased_replicas_until_it_is_overloaded() {
+        let replica = |index, slots, load| {
+            let serving = Serving {
+                slots,
+                load,
+                ..Serving::default()
+            };
+            Replica::new(Contact::bare(NodeId::from_index(index)), None, &serving)
+        };
+
+        for (load, is_first) in [(None, true), (Some(0.5), true), (Some(0.9), false)] {
+            let both = [replica(1, 0, load), replica(2, 4, None)];
+            let mut weights = ReplicaSource::Hosted.weigh(&both, None, 80);
+            prefer_own(NodeId::from_index(1), &both, &mut weights);
+
+            assert_eq!(weights[0] > 1e3 * weights[1], is_first, "{weights:?}");
+            assert!(weights[1] > 0.0);
+        }
+    }
 
     #[test]
     fn searches_while_clients_lack_announced_replicas_and_ends_when_idle() {

@@ -1,13 +1,12 @@
 //! Replicas of a service, and the weights by which clients are distributed among them.
 
 use opus_apps::Proof;
-use opus_core::{Contact, Malformed, NodeId, Rng, codec};
+use opus_core::{Contact, Malformed, Rng, codec};
 use opus_model::Position;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    balance::ENOUGH,
     listing::{Listing, Port},
     offer::Offers,
 };
@@ -252,21 +251,6 @@ pub fn weigh<'a>(
     replicas.iter().zip(near).map(weight).collect()
 }
 
-/// Makes the replica at `me` the first choice, unless it is overloaded.
-pub(super) fn prefer_own(me: NodeId, replicas: &[Replica], weights: &mut [f32]) {
-    let has_room = |replica: &Replica| replica.load().is_none_or(|load| load <= ENOUGH);
-    let own = replicas
-        .iter()
-        .position(|replica| replica.contact.id == me && has_room(replica));
-
-    if let Some(own) = own {
-        for weight in &mut *weights {
-            *weight *= STANDBY_FACTOR;
-        }
-        weights[own] = 1.0;
-    }
-}
-
 /// Returns the part of each replica's weight that is due to its distance, 0 to 1.
 pub(super) fn nearness(
     replicas: &[&Replica],
@@ -317,7 +301,7 @@ pub fn draw(weights: &[f32], n: usize, rng: &mut Rng) -> Vec<usize> {
 
 #[cfg(test)]
 mod tests {
-    use opus_core::Seed;
+    use opus_core::{NodeId, Seed};
 
     use super::*;
 
@@ -351,18 +335,6 @@ mod tests {
         assert!((shares(&both, 80)[0] - 0.5).abs() < 0.01);
         let large = [replica(1, 1, 3, None), replica(2, 1, 1, None)];
         assert!((shares(&large, 80)[0] - 0.75).abs() < 0.01);
-    }
-
-    #[test]
-    fn own_standby_comes_before_leased_replicas_until_it_is_overloaded() {
-        for (load, is_first) in [(None, true), (Some(0.5), true), (Some(0.9), false)] {
-            let both = [replica(1, 1, 0, load), replica(2, 1, 4, None)];
-            let mut weights = ReplicaSource::Hosted.weigh(&both, None, 80);
-            prefer_own(NodeId::from_index(1), &both, &mut weights);
-
-            assert_eq!(weights[0] > 1e3 * weights[1], is_first, "{weights:?}");
-            assert!(weights[1] > 0.0);
-        }
     }
 
     #[test]

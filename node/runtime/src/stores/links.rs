@@ -24,8 +24,8 @@ use crate::runtime::Handle;
 const REQUESTS_MAX: usize = 1_024;
 /// Frames that wait for the substream.
 const FRAMES_MAX: usize = 16;
-/// Entries and pages without a reply, on a circuit. That is one ordered stream, in which a heartbeat
-/// waits for all that was sent before.
+/// Entries and pages without a reply, on a circuit. That is one ordered stream, in which a
+/// heartbeat waits for all that was sent before.
 const CIRCUIT_LOG_BYTES_MAX: usize = 128 << 10;
 /// Requests wait this long for a new link. Later ones fail at once, and so surely have no effect.
 const OPEN_PATIENCE: Duration = Duration::from_millis(1_500);
