@@ -7,5 +7,6 @@ module.exports = [
   js.configs.recommended,
   { languageOptions: { globals: { ...globals.node, ...globals.browser } } },
   { files: ["**/*.js"], languageOptions: { sourceType: "commonjs" } },
+  { files: ["**/guestbook/*.js"], languageOptions: { sourceType: "module" } },
   { rules: { eqeqeq: ["error", "smart"], "no-var": "error", "prefer-const": "error" } },
 ];

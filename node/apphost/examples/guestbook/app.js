@@ -2,6 +2,7 @@
 import { Hono } from "hono";
 import { bodyLimit } from "hono/body-limit";
 import { html } from "hono/html";
+import { HTTPException } from "hono/http-exception";
 import { timingSafeEqual } from "hono/utils/buffer";
 import { get as variable } from "wasi:config/store@0.2.0-rc.1";
 import { increment } from "wasi:keyvalue/atomics@0.2.0-draft2";
@@ -12,7 +13,9 @@ const SHOWN_MAX = 50;
 const TEXT_LENGTH_MAX = 500;
 const BODY_BYTES_MAX = 8192;
 
+/** @param {string} text */
 const encode = (text) => new TextEncoder().encode(text);
+/** @param {Uint8Array | undefined} bytes */
 const decode = (bytes) => new TextDecoder().decode(bytes);
 
 function newestEntries() {
@@ -72,10 +75,11 @@ app.delete("/:number{[0-9]{1,19}}", async (context) => {
 
 // jco attaches the error of a host's function as `payload`.
 app.onError((error, context) => {
-  if (error.getResponse) return error.getResponse();
+  if (error instanceof HTTPException) return error.getResponse();
 
-  console.error(error.payload ? JSON.stringify(error.payload) : error.stack);
-  return context.text("The guest book is unavailable.\n", error.payload ? 503 : 500);
+  const isFromHost = "payload" in error;
+  console.error(isFromHost ? JSON.stringify(error.payload) : error.stack);
+  return context.text("The guest book is unavailable.\n", isFromHost ? 503 : 500);
 });
 
 addEventListener("fetch", (event) => event.respondWith(app.fetch(event.request)));
