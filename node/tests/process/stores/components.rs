@@ -71,7 +71,7 @@ async fn each_host_serves_its_own_gateway_if_reads_may_be_stale() {
         let port = free_address().port();
         let line = format!("--socket {name}/s gateway add api http://site.test:{port}");
         bench.text(&line).await;
-        gateways.push((port, node.id().await.to_string()));
+        gateways.push((port, node.id().await));
     }
 
     until("ten local answers at each gateway", async || {
