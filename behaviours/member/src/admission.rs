@@ -85,8 +85,8 @@ struct Doubt {
     since_s: u64,
     /// The ids of the codes that were open then.
     codes: BTreeSet<String>,
-    /// The number of guests then. Later ones know no more than this node.
-    guests: usize,
+    /// The nodes that it has admitted since, which know no more. Bounded by the guests.
+    later_guests: BTreeSet<NodeId>,
     /// When the first earlier member told what it knows.
     compared_s: Option<u64>,
 }
@@ -397,6 +397,9 @@ impl Admission {
                 return Ok(None);
             }
             self.stored.guests.redeem(now_s, peer, &ticket)?;
+            if let Some(doubt) = &mut self.stored.doubt {
+                doubt.later_guests.insert(peer);
+            }
             self.revision += 1;
             self.announce_guests();
         }

@@ -1,6 +1,8 @@
 //! A node that was restored, or that replaces a server, may have missed expulsions and uses of
 //! codes. It *doubts* its state until it has compared rosters with an earlier member.
 
+use std::collections::BTreeSet;
+
 use opus_core::NodeId;
 
 use super::{Admission, Doubt};
@@ -20,7 +22,7 @@ impl Admission {
         self.stored.doubt = Some(Doubt {
             since_s: now_s,
             codes: guests.open(now_s).map(crate::Invitation::id).collect(),
-            guests: guests.admitted().len(),
+            later_guests: BTreeSet::new(),
             compared_s: None,
         });
         self.revision += 1;
@@ -39,16 +41,12 @@ impl Admission {
             return;
         };
 
-        // A recovered guest is also late in the list, but has joined before.
-        let mut later_guests = self.guests().admitted().iter().skip(doubt.guests);
-        let is_later_guest =
-            later_guests.any(|guest| guest.node == peer && guest.joined_s >= doubt.since_s);
         let has_other_inviter = self
             .machine(peer)
             .inviters
             .iter()
             .any(|&other| other != self.me);
-        if is_later_guest && !has_other_inviter {
+        if doubt.later_guests.contains(&peer) && !has_other_inviter {
             return;
         }
 

@@ -285,6 +285,19 @@ fn new_guest_does_not_end_the_doubt() {
 }
 
 #[test]
+fn earlier_guest_ends_the_doubt_whatever_the_clocks_showed() {
+    let mut host = inviter(1);
+    let used = labelled(&mut host, 2, "witness", 1);
+    let mut restored = backup(&host);
+    let mut witness = node(2, Some(used));
+    assert!(connects(5, &mut witness, &mut host));
+    compare(&mut witness, &mut host);
+
+    compare(&mut witness, &mut restored);
+    assert!(!restored.1.is_in_doubt(2));
+}
+
+#[test]
 fn expelled_node_that_returns_first_reopens_no_code() {
     let mut host = inviter(1);
     let mut thief = named(2, "stolen", &mut host);
