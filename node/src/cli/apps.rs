@@ -52,10 +52,7 @@ pub(super) fn app(global: &Global, args: &AppArgs, output: &mut Output) -> Resul
         AppCommand::Grant(args) => grant(global, args, output),
         AppCommand::Permit(args) => permit::permit(global, args, output),
         AppCommand::Revoke(args) => blocking(permit::revoke(global, args, output)),
-        AppCommand::Ban { app } => blocking(async {
-            state::warn_of_ban(global, app).await;
-            limit::ban(global, app, true, output).await
-        }),
+        AppCommand::Ban { app } => blocking(limit::ban(global, app, true, output)),
         AppCommand::Unban { app } => blocking(limit::ban(global, app, false, output)),
         AppCommand::Why { app } => blocking(market::why(global, app, output)),
         AppCommand::Show { app } => blocking(show(global, app, output)),

@@ -3,14 +3,11 @@
 use std::{fs, path::Path};
 
 use opus_apps::Spec;
+use opus_ipc::client::Client;
 
 use crate::{
     backup::STORES_DIR,
-    cli::{
-        args::Global,
-        connect::{connect, spec_of},
-        output::warn,
-    },
+    cli::{connect::spec_of, output::warn},
 };
 
 /// Whether the node in `data_dir` has a copy of any store.
@@ -19,11 +16,8 @@ pub(in crate::cli) fn has_stores(data_dir: &Path) -> bool {
 }
 
 /// Warns if a ban of `app` deletes a store. The ban itself reports errors.
-pub(in crate::cli) async fn warn_of_ban(global: &Global, app: &str) {
-    let Ok(client) = connect(global).await else {
-        return;
-    };
-    let Some(table) = spec_of(&client, app).await.and_then(|spec| spec.state) else {
+pub(in crate::cli) async fn warn_of_ban(client: &Client, app: &str) {
+    let Some(table) = spec_of(client, app).await.and_then(|spec| spec.state) else {
         return;
     };
 
