@@ -298,6 +298,11 @@ async fn abandoned_updates_leave_the_first_release_in_service() {
         return;
     }
     let mut site = HostedSite::start(2_000).await;
+    let url = format!("http://site.test:{}", site.port);
+
+    // The gateway's mirror could fetch a whole update in time, and would then rightly serve it.
+    let remove = format!("--socket gateway/s gateway remove {url}");
+    site.bench.text(&remove).await;
     for step in [
         RolloutStep::Abandon(0),
         RolloutStep::Abandon(0),
@@ -305,6 +310,9 @@ async fn abandoned_updates_leave_the_first_release_in_service() {
     ] {
         site.take(step).await;
     }
+
+    let add = format!("--socket gateway/s gateway add site {url}");
+    site.bench.text(&add).await;
     assert_eq!(site.complete_release().await, "1");
 }
 
