@@ -12,6 +12,9 @@ const SLACK_MS: f64 = 3.0;
 /// pairs late, or 8 if the members never measure one short edge.
 const LATE_PAIRS_KNOWN: usize = 12;
 
+/// The program still accepts a path that exceeds its bound by this fraction.
+const PATH_TOLERANCE: f64 = 1e-3;
+
 /// The result object and the delays.
 struct Built {
     /// Whether the program reports all members within the bound.
@@ -127,11 +130,21 @@ fn spanner() -> (Vec<(usize, usize)>, usize) {
             }
         }
     }
-    let late =
-        |&(from, to): &(usize, usize)| ways_ms[from][to] > 2.0 * built.delays_ms[from][to] + 5.0;
+
     let pairs = (0..nodes).flat_map(|from| (0..from).map(move |to| (from, to)));
-    let late: Vec<_> = pairs.clone().filter(late).collect();
-    assert_eq!(built.within, late.is_empty(), "{late:?}");
+    let pairs_beyond = |factor: f64| -> Vec<_> {
+        let is_beyond = |&(from, to): &(usize, usize)| {
+            ways_ms[from][to] > factor * (2.0 * built.delays_ms[from][to] + 5.0)
+        };
+        pairs.clone().filter(is_beyond).collect()
+    };
+    let (late, rejected) = (pairs_beyond(1.0), pairs_beyond(1.0 + PATH_TOLERANCE));
+    assert_eq!(built.within, rejected.is_empty(), "{rejected:?}");
+    assert_equal(
+        number(&built, "pairs_within"),
+        1.0 - rejected.len() as f64 / pairs.clone().count() as f64,
+    );
+
     assert!(
         number(&built, "cost_over_greedy") < 1.25,
         "{}",
