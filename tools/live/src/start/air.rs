@@ -110,6 +110,8 @@ struct Announced {
     at: Instant,
     joins: u64,
     tracks: Vec<Arc<Track>>,
+    /// Tracks with a segment. Only their ranges tell a later relay where the stream begins.
+    begun_tracks: usize,
     has_ended: bool,
     programme: Programme,
 }
@@ -356,7 +358,12 @@ impl Air {
         let delay = end_delay(edge.map_or(Duration::ZERO, |edge| edge.duration));
         let has_ended =
             programme.must_end || term.ended_since.is_some_and(|since| now - since >= delay);
+
+        let window = Some(&*snapshot).filter(|it| it.event == Some(term.source.event));
+        let oldest_of = |track: &Track| window?.track(&track.name)?.segments.first();
         let tracks: Vec<_> = self.sequencer.tracks().map(|(track, _)| track).collect();
+        let begun_tracks = tracks.iter().filter_map(|track| oldest_of(track)).count();
+
         let joins = members.joins;
         let is_due = term.announced.as_ref().is_none_or(|last| {
             let interval = if last.joins == joins {
@@ -366,6 +373,7 @@ impl Air {
             };
             now - last.at >= interval
                 || last.tracks != tracks
+                || last.begun_tracks < begun_tracks
                 || last.has_ended != has_ended
                 || last.programme != *programme
         });
@@ -376,19 +384,19 @@ impl Air {
             at: now,
             joins,
             tracks,
+            begun_tracks,
             has_ended,
             programme: programme.clone(),
         });
-        let window = Some(&*snapshot).filter(|it| it.event == Some(term.source.event));
+
         let in_force = window.and_then(|it| it.announcement.as_ref());
         term.serial = in_force.map_or(0, |it| it.serial).max(term.serial) + 1;
         if programme.must_end {
             term.serial = term.serial.max(FINAL_SERIAL);
         }
         let range = |(track, next): (Arc<Track>, Option<u64>)| {
-            let oldest = window.and_then(|it| it.track(&track.name)?.segments.first());
             let next = next.unwrap_or(0);
-            let first = oldest.map_or(next, |held| held.info.number.min(next));
+            let first = oldest_of(&track).map_or(next, |held| held.info.number.min(next));
             TrackRange { track, first, next }
         };
         Some(Announcement {

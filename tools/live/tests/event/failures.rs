@@ -212,11 +212,9 @@ fn relays_without_a_reachable_port_repair_through_tunnels() {
             // The node does not list this address.
             let flags = format!("--up 200Mbit/s --listen 127.0.0.2:0 --keep {dir}");
             relays.push(machine.live(&format!("relay {} {flags}", source.app)));
-            // A source announces its segments every 4 s. Until then, a relay that joins cannot
-            // know the first ones, which is a known miss.
-            until("the first and the tenth segment are recorded", async || {
+            until("the first segment is recorded", async || {
                 let text = std::fs::read_to_string(network.path(dir).join("hi.m3u8"));
-                text.is_ok_and(|text| text.contains("hi/0-") && text.contains("hi/9-"))
+                text.is_ok_and(|text| text.contains("hi/0-"))
             })
             .await;
             source.process.signal(Signal::STOP);
