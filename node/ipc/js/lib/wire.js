@@ -36,6 +36,15 @@ function socketPaths(given, network) {
   return folders.map((folder) => `${folder}/${network}.sock`);
 }
 
+/** Refuses half a surrogate pair. It has no UTF-8, so the node would close the connection. */
+function checkText(value) {
+  if (typeof value === "string" && /\p{Surrogate}/u.test(value)) {
+    const msg = "a string has half a surrogate pair, perhaps after a cut through an emoji";
+    throw new Refused({ code: "bad_request", msg });
+  }
+  return value;
+}
+
 /** Copies a value, with `convert` applied to its scalars. Omits undefined properties. */
 function mapScalars(value, convert) {
   if (Array.isArray(value)) return value.map((item) => mapScalars(item, convert));
@@ -105,7 +114,7 @@ class Wire {
   }
 
   write(...frame) {
-    const item = cbor.encode(mapScalars(frame, widen));
+    const item = cbor.encode(mapScalars(frame, (value) => widen(checkText(value))));
     if (item.length > FRAME_BYTES_MAX) {
       const msg = `the request has ${item.length} bytes; the limit is 1 MiB`;
       throw new Refused({ code: "too_large", msg });

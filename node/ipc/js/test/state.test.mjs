@@ -27,6 +27,12 @@ function check(title, body) {
   });
 }
 
+check("half an emoji fails only its own call", async (store) => {
+  const other = store.add("😀");
+  await assert.rejects(store.get("😀".slice(0, 1)), { code: "bad_request" });
+  assert.equal(Number(await other), 1);
+});
+
 const range = (length) => Array.from({ length }, (_, number) => number);
 
 check("values, counters and buckets", async (store, node) => {
