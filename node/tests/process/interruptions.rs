@@ -13,8 +13,11 @@ use tokio::{
     net::{TcpListener, UnixListener, UnixStream},
 };
 
-use crate::bench::{
-    Bench, Namespaces, Node, TCP, ask, assert_has, chmod, code, errors, printed, serves, until,
+use crate::{
+    bench::{
+        Bench, Namespaces, Node, TCP, ask, assert_has, chmod, code, errors, printed, serves, until,
+    },
+    hosting::with_component,
 };
 
 /// Later requests only poll.
@@ -22,6 +25,7 @@ const REQUESTS_MAX: usize = 14;
 
 /// A command and its effect. `#` stands for a fresh number, `PEER` for a peer id that follows from
 /// it, `OWNER` for the owner, and `CODE` for the code that the commands before have printed.
+/// `SELF` and `MEMBER` are the peer ids of the node and of the one that has joined it.
 #[derive(Clone, Copy)]
 struct ChangeCase {
     /// The commands that it needs first.
@@ -80,10 +84,32 @@ const SPECS: [ChangeCase; 8] = [
     case(&[], DEPLOY_SITE, "app show x#", "\"files\":1"),
 ];
 
+const CREATE_STORE: &str = "state create x# --state-max 1MiB";
+const DEPLOY_STATE: &str = "deploy app.wasm --name x# --state --state-max 1MiB";
+const RESTORE_STORE: &str = "state restore x# saved --host SELF --yes";
+
+#[rustfmt::skip]
+const STORES: [ChangeCase; 6] = [
+    case(&[], CREATE_STORE, "state show x#", "\"settled\":true"),
+    case(&[CREATE_STORE], "state create x# --staleness 7s", "state show x#", "_ms\":7000"),
+    case(&[CREATE_STORE], RESTORE_STORE, "state list x#", "exported"),
+    case(&[CREATE_STORE], "state set x# written 1", "state list x#", "written"),
+    case(&[RESTORE_STORE], "state delete x# exported", "state list x#", "!exported"),
+    case(&[], DEPLOY_STATE, "state show x#", "\"settled\":true"),
+];
+
+#[rustfmt::skip]
+const WITH_MEMBER: [ChangeCase; 2] = [
+    case(&[], "members rename MEMBER m#", "members", "m#"),
+    case(&[RESTORE_STORE], "state create x# --host MEMBER", "state show x#", "!SELF"),
+];
+
 struct ChangedNode {
     node: Node,
     bench: Bench,
     owner: String,
+    id: String,
+    member: String,
     last_number: u32,
     codes: BTreeMap<u32, String>,
 }
@@ -93,6 +119,8 @@ impl ChangedNode {
         let peer = PeerName(NodeId::from_index(number)).to_string();
         text.replace('#', &number.to_string())
             .replace("OWNER", &self.owner)
+            .replace("SELF", &self.id)
+            .replace("MEMBER", &self.member)
             .replace("PEER", &peer)
             .replace("CODE", self.codes.get(&number).map_or("", String::as_str))
     }
@@ -224,6 +252,8 @@ async fn node_with_site() -> ChangedNode {
 
     let owner = guarded.split_once('.').unwrap().1.to_owned();
     ChangedNode {
+        id: node.id().await,
+        member: String::new(),
         node,
         bench,
         owner,
@@ -252,6 +282,56 @@ async fn changes_of_settings_survive_interruptions() {
 #[ignore = "needs namespaces"]
 async fn changes_of_specs_survive_interruptions() {
     check_all(&SPECS).await;
+}
+
+/// Also has the file `saved`, an export with the key `exported`.
+async fn node_with_export() -> ChangedNode {
+    let changed = node_with_site().await;
+    for command in [CREATE_STORE, "state set x# exported 1"] {
+        changed.bench.text(&changed.line(command, 1)).await;
+    }
+
+    let export = changed.bench.run("--socket n/s state export x1").await;
+    fs::write(changed.bench.path("saved"), export.stdout).unwrap();
+    changed
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces, opus-apphost; only waits"]
+async fn changes_of_stores_survive_interruptions() {
+    if !Namespaces::NETWORK.enter().await {
+        return;
+    }
+    let mut changed = node_with_export().await;
+    let component = with_component();
+    fs::copy(component.path("www"), changed.bench.path("app.wasm")).unwrap();
+
+    for case in STORES {
+        changed.check(case).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces; only waits"]
+async fn changes_with_a_member_survive_interruptions() {
+    if !Namespaces::NETWORK.enter().await {
+        return;
+    }
+    let mut changed = node_with_export().await;
+    let invitation = changed.bench.json("--socket n/s invite").await;
+
+    let home = Bench::new();
+    let join = home.command(&format!(
+        "join {} --socket n/s --data-dir n/d --listen {TCP} --set hosting=all",
+        invitation["code"].as_str().unwrap()
+    ));
+    let member = Node::new(join, home.path("n")).started().await;
+    becomes_member(&member).await;
+    changed.member = member.id().await;
+
+    for case in WITH_MEMBER {
+        changed.cancel_at_each_step(case).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
