@@ -86,6 +86,7 @@ struct Doubt {
     /// The ids of the codes that were open then.
     codes: BTreeSet<String>,
     /// The nodes that it has admitted since, which know no more. Bounded by the guests.
+    #[serde(default)]
     later_guests: BTreeSet<NodeId>,
     /// When the first earlier member told what it knows.
     compared_s: Option<u64>,
