@@ -220,6 +220,11 @@ impl NodeEnvironment {
             })
     }
 
+    /// Lets a founded group grow like a deployed one, if `limits.disk` has room for that.
+    pub(crate) fn admit_founded(&self, store: StoreId, bytes_max: u64) {
+        self.files.admit_founded(store, bytes_max);
+    }
+
     fn is_local_owner(&self, owner: &[u8; 32]) -> bool {
         self.specs
             .as_ref()
@@ -309,6 +314,10 @@ impl Environment for NodeEnvironment {
 
     fn set_aside(&self, store: StoreId) -> io::Result<()> {
         self.files.set_aside(store)
+    }
+
+    fn delete_file(&self, store: StoreId) -> io::Result<()> {
+        self.files.delete(store)
     }
 
     fn open_spares(&self, overlay: OverlayId) -> Vec<(StoreId, StoreFile)> {

@@ -1,7 +1,8 @@
 //! Carries the stores along when a stopped node moves to another directory.
 
 use std::{
-    fs, io,
+    fs::{self, File},
+    io::{self, BufRead, BufReader, Seek, Write},
     path::{Path, PathBuf},
 };
 
@@ -10,6 +11,9 @@ use opus_keys::sys;
 use walkdir::WalkDir;
 
 use super::{BackupError, REPLACED, STORES_DIR, failed, free_path, unpack::STAGE_PREFIX};
+
+/// A run of zeros of this length becomes a hole.
+const BLOCK_BYTES: usize = 4_096;
 
 /// Copies the stores from the data directory `old` to `new`, all or none. Returns the new name of
 /// those that were there.
@@ -32,7 +36,7 @@ pub(crate) fn copy_stores(old: &Path, new: &Path) -> Result<Option<PathBuf>, Bac
         if entry.file_type().is_dir() {
             state::create_dir(&copy).map_err(failed("write to", new))?;
         } else {
-            fs::copy(entry.path(), &copy).map_err(failed("copy", entry.path()))?;
+            copy_with_holes(entry.path(), &copy).map_err(failed("copy", entry.path()))?;
         }
         // The node would otherwise take the copy for a backup, and give it up.
         if copy.extension().is_some_and(|own| own == STORE_EXTENSION) {
@@ -53,9 +57,47 @@ pub(crate) fn copy_stores(old: &Path, new: &Path) -> Result<Option<PathBuf>, Bac
     Ok(aside)
 }
 
+/// Half of a store's file may be a hole, which would count against `limits.disk` once it is filled.
+fn copy_with_holes(from: &Path, to: &Path) -> io::Result<()> {
+    let mut source = BufReader::with_capacity(BLOCK_BYTES, File::open(from)?);
+    let mut copy = sys::private_file().open(to)?;
+
+    let mut length = 0;
+    loop {
+        let block = source.fill_buf()?;
+        if block.is_empty() {
+            return copy.set_len(length);
+        }
+
+        let bytes = block.len();
+        length += bytes as u64;
+        if block == &[0; BLOCK_BYTES][..bytes] {
+            copy.seek(io::SeekFrom::Start(length))?;
+        } else {
+            copy.write_all(block)?;
+        }
+        source.consume(bytes);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn copy_has_the_same_bytes_and_holes() {
+        let dir = tempfile::tempdir().unwrap();
+        let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+        let mut file = File::create(&from).unwrap();
+        file.write_all(b"first").unwrap();
+        file.seek(io::SeekFrom::Start(4 << 20)).unwrap();
+        file.write_all(b"second").unwrap();
+        file.set_len((8 << 20) + 1).unwrap();
+
+        copy_with_holes(&from, &to).unwrap();
+        assert!(fs::read(&from).unwrap() == fs::read(&to).unwrap());
+        assert!(sys::allocated_bytes(&to.metadata().unwrap()) < 1 << 20);
+    }
 
     #[test]
     fn repeated_move_copies_the_stores_and_deletes_nothing() {

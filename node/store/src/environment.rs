@@ -64,6 +64,9 @@ pub trait Environment: Send + Sync + 'static {
     /// Turns the file of a store into a spare one, which only exports read. Blocks.
     fn set_aside(&self, store: StoreId) -> io::Result<()>;
 
+    /// Deletes the file of a store. Blocks.
+    fn delete_file(&self, store: StoreId) -> io::Result<()>;
+
     /// Opens all files of an application, the last used first. Blocks.
     fn open_spares(&self, overlay: OverlayId) -> Vec<(StoreId, StoreFile)>;
 

@@ -76,14 +76,17 @@ impl Exports {
             .get(&id)
             .map(|export| Arc::clone(&export.view));
         let Some(view) = view else {
-            let cause = "the host has ended this export; begin it again";
+            let cause = "the host has ended this export, after a pause or because its copy has \
+                         stopped; begin it again";
             return Ok(Answer::Refused(unavailable(cause)));
         };
         self.page(env, id, view, Some(cursor.after)).await
     }
 
     pub(crate) fn expire(&self, now: Duration) {
-        lock(&self.0).retain(|_, export| now.saturating_sub(export.used_at) < PAUSE_MAX);
+        lock(&self.0).retain(|_, export| {
+            now.saturating_sub(export.used_at) < PAUSE_MAX && !export.view.disk.is_closed()
+        });
     }
 
     async fn page(

@@ -1,6 +1,14 @@
 //! Keeps the copy of one store running: opens its file, and replaces it if it cannot be trusted.
 
-use std::{io, panic::AssertUnwindSafe, sync::Arc, time::Duration};
+use std::{
+    io,
+    panic::AssertUnwindSafe,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use futures::FutureExt;
 use opus_ipc::message::Fault;
@@ -22,6 +30,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(16);
 pub(crate) struct Keeper {
     app: watch::Sender<Option<Arc<StoreApp>>>,
     is_wanted: watch::Sender<bool>,
+    is_loaded: Arc<AtomicBool>,
     state: watch::Receiver<CopyState>,
     task: Task,
 }
@@ -38,6 +47,10 @@ struct KeeperTask {
     store: StoreId,
     app: AppWatch,
     is_wanted: watch::Receiver<bool>,
+    /// Whether a restore has written to the file.
+    is_loaded: Arc<AtomicBool>,
+    /// Whether the file has shrunk since the copy last ran.
+    has_shrunk: bool,
     state: watch::Sender<CopyState>,
 }
 
@@ -54,11 +67,14 @@ impl Keeper {
             store,
             app: app.subscribe(),
             is_wanted: is_wanted.subscribe(),
+            is_loaded: Arc::default(),
+            has_shrunk: false,
             state: watch::Sender::default(),
         };
 
         Self {
             state: task.state.subscribe(),
+            is_loaded: Arc::clone(&task.is_loaded),
             task: Task::spawn(task.run()),
             app,
             is_wanted,
@@ -67,6 +83,11 @@ impl Keeper {
 
     pub(crate) fn set_app(&self, app: &Arc<StoreApp>) {
         self.app.send_replace(Some(Arc::clone(app)));
+    }
+
+    /// The file is then deleted if the copy stops before a spec has named it.
+    pub(crate) fn mark_loaded(&self) {
+        self.is_loaded.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn stop(&self) {
@@ -102,6 +123,19 @@ impl CopyState {
 
 impl KeeperTask {
     async fn run(mut self) {
+        self.keep_running().await;
+
+        // Each attempt at a restore has another group, so their files would fill the disk.
+        if self.app.borrow().is_none() && self.is_loaded.load(Ordering::Relaxed) {
+            let (env, store) = (Arc::clone(&self.env), self.store);
+            if let Err(error) = blocking(&*self.env, move || env.delete_file(store)).await {
+                let warning = format!("cannot delete the file of an abandoned restore: {error}");
+                self.env.warn(warning);
+            }
+        }
+    }
+
+    async fn keep_running(&mut self) {
         let mut delay = RETRY_DELAY_MIN;
         loop {
             let started_at = self.env.now();
@@ -122,8 +156,13 @@ impl KeeperTask {
     }
 
     /// Returns when the copy is no longer wanted.
-    async fn run_once(&self) -> io::Result<()> {
+    async fn run_once(&mut self) -> io::Result<()> {
+        if !self.has_shrunk && self.env.check_size(self.store).is_err() {
+            self.shrink().await?;
+            self.has_shrunk = true;
+        }
         let disk = self.open().await?;
+        self.has_shrunk = false;
 
         let result = Box::pin(self.run_on(&disk)).await;
         let result = result.map_err(|error| disk.failure().unwrap_or(error));
@@ -132,6 +171,19 @@ impl KeeperTask {
             Ok(())
         });
         result.and(closed.await)
+    }
+
+    /// A file reuses no page during an export or a snapshot, and then keeps its size.
+    async fn shrink(&self) -> io::Result<()> {
+        let (env, store) = (Arc::clone(&self.env), self.store);
+        let shrunk = blocking(&*self.env, move || {
+            if !env.has_file(store) {
+                return Ok(());
+            }
+            let file = env.open_file(store)?;
+            Disk::open(env, file)?.shrink()
+        });
+        shrunk.await
     }
 
     /// Errors: [`io::ErrorKind::Unsupported`] if this node begins no copy.

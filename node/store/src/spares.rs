@@ -4,8 +4,9 @@
 //! Opening a file verifies all of it, which may outlast a call. It then goes on for the next call.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     io,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
@@ -28,9 +29,22 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// The file is released if nobody has asked for this long.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// At most one file opens at a time.
 #[derive(Default)]
-pub(crate) struct Spares(Mutex<Option<SpareOpening>>);
+pub(crate) struct Spares {
+    /// At most one file opens at a time.
+    opening: Mutex<Option<SpareOpening>>,
+    /// An export locks its file, so further ones share its view. Bounded by the exports.
+    exported: Mutex<BTreeMap<StoreId, Weak<ReadView>>>,
+}
+
+/// Which files may be exported as a store.
+pub(crate) struct SpareSearch {
+    pub(crate) store: StoreId,
+    /// A host of the store offers no other group, which its user would take for this one.
+    pub(crate) is_host: bool,
+    /// The copies that run, and so lock their files.
+    pub(crate) running: BTreeSet<StoreId>,
+}
 
 struct SpareOpening {
     store: StoreId,
@@ -39,20 +53,23 @@ struct SpareOpening {
 }
 
 impl Spares {
-    /// A host of `store` offers no other group, which its user would take for this one.
     pub(crate) async fn view(
         &self,
         env: &Arc<dyn Environment>,
-        store: StoreId,
-        is_host: bool,
+        search: SpareSearch,
     ) -> Result<Arc<ReadView>, Fault> {
+        let store = search.store;
+        if let Some(view) = lock(&self.exported).get(&store).and_then(Weak::upgrade) {
+            return Ok(view);
+        }
+
         let busy = || Fault::new(Code::Busy, "it is verifying a file");
         let view = {
-            let mut opening = lock(&self.0);
+            let mut opening = lock(&self.opening);
             let opening = opening.get_or_insert_with(|| SpareOpening {
                 store,
                 asked_at: env.now(),
-                view: open(Arc::clone(env), store, is_host).boxed().shared(),
+                view: open(Arc::clone(env), search).boxed().shared(),
             });
             if opening.store != store {
                 return Err(busy());
@@ -62,20 +79,25 @@ impl Spares {
         };
 
         let view = timeout(PATIENCE, view).await.map_err(|_| busy())?;
-        lock(&self.0).take_if(|opening| opening.store == store);
+        let view = view.inspect(|view| {
+            lock(&self.exported).insert(store, Arc::downgrade(view));
+        });
+        lock(&self.opening).take_if(|opening| opening.store == store);
         view
     }
 
     pub(crate) fn expire(&self, now: Duration) {
-        lock(&self.0).take_if(|opening| now.saturating_sub(opening.asked_at) > PAUSE_MAX);
+        lock(&self.opening).take_if(|opening| now.saturating_sub(opening.asked_at) > PAUSE_MAX);
+        lock(&self.exported).retain(|_, view| view.strong_count() > 0);
     }
 }
 
-async fn open(
-    env: Arc<dyn Environment>,
-    store: StoreId,
-    is_host: bool,
-) -> Result<Arc<ReadView>, Fault> {
+async fn open(env: Arc<dyn Environment>, search: SpareSearch) -> Result<Arc<ReadView>, Fault> {
+    let SpareSearch {
+        store,
+        is_host,
+        running,
+    } = search;
     let owner = Arc::clone(&env);
     let find = move || {
         let mut files = owner.open_spares(store.overlay);
@@ -83,19 +105,31 @@ async fn open(
         files.sort_by_key(|(id, _)| *id != store);
 
         let mut failure = io::Error::other("it has no file with data");
-        for (_, file) in files {
-            // The file of a running copy is locked.
+        for (id, file) in files {
             match Disk::open(Arc::clone(&owner), file).and_then(|disk| ReadView::open(&disk)) {
                 Ok(view) if was_deployed(&view) => return Ok(Arc::new(view)),
+                Ok(_) => {}
+                Err(error) if is_locked(&error) && running.contains(&id) => {}
                 Err(error) if is_damage(&error) => failure = error,
-                Ok(_) | Err(_) => {}
+                // The next file is older, and its export would pass for this one.
+                Err(error) => return Err(error),
             }
         }
         Err(failure)
     };
 
     let view = blocking(&*env, find).await;
-    view.map_err(|error| unavailable(format!("it has no readable copy: {error}")))
+    view.map_err(|error| {
+        if is_locked(&error) {
+            Fault::new(Code::Busy, error.to_string())
+        } else {
+            unavailable(format!("it has no readable copy: {error}"))
+        }
+    })
+}
+
+fn is_locked(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::ResourceBusy
 }
 
 /// An interrupted restore leaves a group with a part of the keys, which no spec has named.

@@ -13,8 +13,8 @@ use std::{
 
 use opus_core::codec;
 use redb::{
-    Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition,
-    WriteTransaction,
+    CompactionMode, Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable,
+    TableDefinition, WriteTransaction,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -164,6 +164,23 @@ impl Disk {
         database.unwrap_or_else(PoisonError::into_inner).take();
     }
 
+    pub(crate) fn is_closed(&self) -> bool {
+        let database = self.database.try_read();
+        database.is_ok_and(|database| database.is_none())
+    }
+
+    /// Returns the file's free pages to the system. Blocks. Errors: a [`ReadView`] exists.
+    pub(crate) fn shrink(&self) -> io::Result<()> {
+        let database = self.database.write();
+        let mut database = database.unwrap_or_else(PoisonError::into_inner);
+
+        let compacted = database
+            .as_mut()
+            .ok_or_else(closed)?
+            .compact(CompactionMode::Balanced);
+        compacted.map(drop).map_err(io_error)
+    }
+
     /// Runs `job` off the executor. Its error stops the copy.
     pub(crate) async fn run<T: Send + 'static>(
         self: &Arc<Self>,
@@ -221,7 +238,6 @@ impl Disk {
 
     fn with_database<T>(&self, job: impl FnOnce(&Database) -> io::Result<T>) -> io::Result<T> {
         let database = self.database.read().unwrap_or_else(PoisonError::into_inner);
-        let closed = || io::Error::other("the file is closed");
         job(database.as_ref().ok_or_else(closed)?)
     }
 }
@@ -242,6 +258,10 @@ pub(crate) fn damaged(cause: impl fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, cause.to_string())
 }
 
+fn closed() -> io::Error {
+    io::Error::other("the file is closed")
+}
+
 fn duplicate(error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), error.to_string())
 }
@@ -254,6 +274,9 @@ fn io_error(error: impl Into<redb::Error>) -> io::Error {
     match error.into() {
         redb::Error::Io(error) => error,
         redb::Error::Corrupted(cause) => damaged(cause),
+        redb::Error::DatabaseAlreadyOpen => {
+            io::Error::new(io::ErrorKind::ResourceBusy, "its file is in use")
+        }
         other => io::Error::other(other.to_string()),
     }
 }

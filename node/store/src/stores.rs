@@ -1,5 +1,7 @@
 //! All stores of a node: which copies run, and who may ask them what.
 
+mod founding;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -8,35 +10,25 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::future::join_all;
-use opus_apps::{PeerName, Permit, StateTable};
+use opus_apps::{PeerName, Permit};
 use opus_core::{NodeId, OverlayId};
-use opus_ipc::message::{Code, Fault, state::StateEntry};
-use tokio::{
-    sync::{Semaphore, watch},
-    time::{Instant, sleep},
-};
+use opus_ipc::message::{Code, Fault};
+use tokio::sync::{Semaphore, watch};
 
 use crate::{
     app::{StoreApp, StoreId},
     caller::{CallQueue, Caller, Callers},
-    command::{Change, Settings, Write, WriteOutcome},
-    environment::{Environment, LinkError, StoreLane, lock},
+    environment::{Environment, lock},
     exports::Exports,
     host::RunningCopy,
     keeper::{CopyState, Keeper},
-    key::EntryKey,
-    spares::Spares,
+    spares::{SpareSearch, Spares},
     storage::ReadView,
-    transport::request,
     wire::{self, Age, Answer, Ask, Reply, Request, StoreCall, unavailable},
 };
 
 /// A founded group waits this long for its next entries, or for its spec.
 const FOUNDING_PAUSE_MAX: Duration = Duration::from_secs(120);
-/// Time to reach a new host, which may need a lookup and a circuit.
-const CONSENT_PATIENCE: Duration = Duration::from_secs(15);
-const CONSENT_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Results of up to 512 KiB each. Further reads wait.
 const LINK_READS_MAX: usize = 8;
 
@@ -162,106 +154,6 @@ impl Stores {
         wire::encode(&reply)
     }
 
-    /// Asks other nodes whether they would host a store. Returns each refusal, with its host.
-    pub async fn check_hosts(
-        &self,
-        overlay: OverlayId,
-        owner: [u8; 32],
-        table: &StateTable,
-        hosts: &[NodeId],
-    ) -> Vec<(NodeId, Fault)> {
-        let store = StoreId {
-            overlay,
-            group: table.group,
-        };
-        let ask = &Ask::Consent {
-            owner: NodeId(owner),
-            generation: table.generation,
-            bytes_max: table.bytes_max,
-        };
-        let deadline = Instant::now() + CONSENT_PATIENCE;
-        let is_silence = |fault: &Fault| {
-            [LinkError::NotSent, LinkError::Lost]
-                .iter()
-                .any(|error| fault.msg == error.to_string())
-        };
-
-        let check = async |host: NodeId| loop {
-            match request(&*self.env, store, host, StoreLane::Urgent, ask).await {
-                Ok(Answer::Refused(fault)) => return Some((host, fault)),
-                Ok(_) => return None,
-                Err(fault) if is_silence(&fault) && Instant::now() < deadline => {
-                    sleep(CONSENT_RETRY_DELAY).await;
-                }
-                Err(fault) if is_silence(&fault) => return Some((host, unavailable(fault.msg))),
-                Err(fault) => return Some((host, Fault::new(Code::Unsupported, fault.msg))),
-            }
-        };
-        let refusals = join_all(hosts.iter().copied().map(check)).await;
-        refusals.into_iter().flatten().collect()
-    }
-
-    /// Founds the group of `table`, with this node as its only voter until a spec names the group.
-    pub async fn found(&self, overlay: OverlayId, table: &StateTable) -> Result<(), Fault> {
-        let store = StoreId {
-            overlay,
-            group: table.group,
-        };
-        let exists = || Fault::new(Code::Exists, "this group is founded already");
-        if self.app(overlay).is_some_and(|app| app.id() == store) || self.state_of(store).is_ok() {
-            return Err(exists());
-        }
-
-        lock(&self.founded).insert(store, self.env.now());
-        let keeper = Keeper::start(Arc::clone(&self.env), store, None);
-        let mut state = keeper.state();
-        lock(&self.copies).insert(store, keeper);
-
-        state.wait_for(|state| !state.is_starting()).await.ok();
-        let settings = Settings {
-            hosts: vec![self.env.me()],
-            ..Settings::new(table, 0)
-        };
-        self.host(store)?.found(settings).await
-    }
-
-    /// Adds entries to a group that this node has founded, before its spec is deployed.
-    pub async fn load(&self, store: StoreId, entries: Vec<StateEntry>) -> Result<(), Fault> {
-        match lock(&self.founded).get_mut(&store) {
-            Some(used_at) => *used_at = self.env.now(),
-            None => {
-                return Err(Fault::new(
-                    Code::NotFound,
-                    "this node is founding no such group",
-                ));
-            }
-        }
-
-        let host = self.host(store)?;
-        let changes = entries.into_iter().map(|entry| {
-            let key = match &entry.bucket {
-                Some(bucket) => EntryKey::in_bucket(Some(bucket), entry.key),
-                None => EntryKey::secret(entry.key),
-            };
-            (key, Change::Set(entry.value))
-        });
-        let write = Write {
-            id: self.callers.next_id(host.index()),
-            conditions: Vec::new(),
-            changes: changes.collect(),
-        };
-        write.check()?;
-
-        let Answer::Written(_, outcome) = host.propose(write).await? else {
-            return Err(wire::unexpected());
-        };
-        match outcome {
-            WriteOutcome::Done { .. } => Ok(()),
-            WriteOutcome::Refused(fault) => Err(fault),
-            WriteOutcome::Expired => Err(wire::unexpected()),
-        }
-    }
-
     /// Makes one attempt at this node's copy, for a program at `origin`.
     pub(crate) async fn attempt(
         &self,
@@ -335,28 +227,6 @@ impl Stores {
         }
     }
 
-    async fn consent(
-        &self,
-        store: StoreId,
-        owner: [u8; 32],
-        generation: u64,
-        bytes_max: u64,
-    ) -> Result<(), Fault> {
-        // The owner's node has missed this store, and would replace it with an empty one.
-        if let Some(app) = self.app(store.overlay)
-            && app.id() != store
-            && app.table.generation >= generation
-            && !app.spec.retired
-        {
-            let cause = "it knows a store of this name already; repeat the command at the node \
-                         that has created it";
-            return Err(Fault::new(Code::Exists, cause));
-        }
-
-        let consent = self.env.consent(store.overlay, owner, bytes_max).await;
-        consent.map_err(|cause| Fault::new(Code::Quota, cause))
-    }
-
     fn authorize(
         &self,
         peer: NodeId,
@@ -383,8 +253,15 @@ impl Stores {
         let has_data = host.as_ref().is_ok_and(|host| host.has_data());
         if age == Age::Local && !has_data && !self.is_starting(store) {
             let app = self.app(store.overlay);
-            let is_host = app.is_some_and(|app| app.table.has_host(self.env.me()));
-            return self.spares.view(&self.env, store, is_host).await;
+            let mut running = self.running();
+            running.retain(|&copy| self.host(copy).is_ok());
+
+            let search = SpareSearch {
+                store,
+                is_host: app.is_some_and(|app| app.table.has_host(self.env.me())),
+                running,
+            };
+            return self.spares.view(&self.env, search).await;
         }
 
         let host = host?;

@@ -117,6 +117,12 @@ impl Environment for NodeRun {
         Ok(())
     }
 
+    fn delete_file(&self, store: StoreId) -> io::Result<()> {
+        self.powered_world()?;
+        lock(&self.files).copies.remove(&store);
+        Ok(())
+    }
+
     fn open_spares(&self, _: OverlayId) -> Vec<(StoreId, StoreFile)> {
         let files = lock(&self.files);
         files

@@ -1,28 +1,29 @@
-//! Nodes with one application, the links between them, and the owner's commands.
+//! Nodes with one application, and the owner's commands.
+
+mod links;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fmt,
     ops::Range,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use bytes::Bytes;
-use futures::{FutureExt, future::BoxFuture};
 use opus_apps::{
     AppKind, PeerName, Permit, PermitClaim, Spec, StateRight, StateTable, owner_of, store_name,
 };
 use opus_core::NodeId;
 use opus_ipc::message::{
     Code, Fault,
-    state::{StateCommit, StateGet, StateOp, StateValue, StateView},
+    state::{StateCommit, StateEntry, StateGet, StateOp, StateValue, StateView},
 };
-use opus_store::{Caller, LinkError, ReadTurns, StoreApp, StoreId, StoreLane, Stores};
+use opus_store::{Caller, StoreApp, StoreId, Stores};
 use rand::{RngExt, SeedableRng};
 use rand_xoshiro::Xoshiro256PlusPlus;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
+use self::links::LinkState;
 use crate::{
     disk::{MemoryFile, Supply},
     node::NodeRun,
@@ -30,8 +31,6 @@ use crate::{
 
 const OWNER_SECRET: [u8; 32] = [7; 32];
 const APP_NAME: &str = "api";
-/// Time after which a node gives up a silent link.
-const LINK_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// A node learns of a new spec within this many milliseconds.
 const SPEC_DELAY_MS: Range<u64> = 200..600;
 
@@ -58,16 +57,6 @@ pub(crate) struct Files {
     pub(crate) spares: Vec<(StoreId, Arc<Mutex<MemoryFile>>)>,
 }
 
-#[derive(Default)]
-struct LinkState {
-    delay: Duration,
-    loss_per_mille: u64,
-    /// Sender and recipient.
-    cut: BTreeSet<(u32, u32)>,
-    isolated: BTreeSet<u32>,
-    last_arrivals: BTreeMap<(u32, u32, StoreLane), Instant>,
-}
-
 /// Runs `test` on a paused clock, in a world of `nodes` running nodes.
 pub fn run<T>(seed: u64, nodes: u32, test: impl AsyncFnOnce(Arc<StoreWorld>) -> T) -> T {
     let mut builder = tokio::runtime::Builder::new_current_thread();
@@ -90,31 +79,6 @@ pub fn run<T>(seed: u64, nodes: u32, test: impl AsyncFnOnce(Arc<StoreWorld>) -> 
 }
 
 impl StoreWorld {
-    /// Sets the delay in each direction, and the messages that break their link.
-    pub fn set_links(&self, delay: Duration, loss_per_mille: u64) {
-        let mut links = lock(&self.links);
-        (links.delay, links.loss_per_mille) = (delay, loss_per_mille);
-    }
-
-    /// Drops all messages from one node to another.
-    pub fn cut(&self, from: u32, to: u32) {
-        lock(&self.links).cut.insert((from, to));
-    }
-
-    pub fn isolate(&self, node: u32) {
-        lock(&self.links).isolated.insert(node);
-    }
-
-    pub fn reconnect(&self, node: u32) {
-        lock(&self.links).isolated.remove(&node);
-    }
-
-    pub fn heal(&self) {
-        let mut links = lock(&self.links);
-        links.cut.clear();
-        links.isolated.clear();
-    }
-
     /// Starts a node, unless it runs.
     pub fn start(self: &Arc<Self>, index: u32) {
         if self.stores(index).is_some() {
@@ -314,57 +278,25 @@ impl StoreWorld {
         lock(&self.node(node).files).copies = file.into_iter().collect();
     }
 
-    pub(crate) fn deliver(
-        self: Arc<Self>,
-        from: u32,
-        to: NodeId,
-        lane: StoreLane,
-        request: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
-        let to = (0..self.node_count()).find(|&node| peer(node).0 == to);
-        let Some((to, stores)) = to.and_then(|to| Some((to, self.stores(to)?))) else {
-            return futures::future::err(LinkError::NotSent).boxed();
-        };
-        let is_off = self.supply(to).is_off.clone();
-        let arrival = self.arrival(from, to, lane);
-
-        // The request goes on if its sender gives up.
-        let exchange = tokio::spawn(is_off.run_until_cancelled_owned(async move {
-            sleep_until(arrival?).await;
-            let reply = stores
-                .serve(peer(from).0, request, &ReadTurns::default())
-                .await;
-            sleep_until(self.arrival(to, from, lane)?).await;
-            Some(reply)
-        }));
-        Box::pin(async move {
-            if let Ok(Some(Some(reply))) = exchange.await {
-                return Ok(reply);
-            }
-            sleep(LINK_TIMEOUT).await;
-            Err(LinkError::Lost)
-        })
+    /// Counts the copies on a node's disk.
+    pub fn file_count(&self, node: u32) -> usize {
+        lock(&self.node(node).files).copies.len()
     }
 
-    /// `None`: the message is lost.
-    fn arrival(&self, from: u32, to: u32, lane: StoreLane) -> Option<Instant> {
-        let mut links = lock(&self.links);
-        let mut delay = links.delay;
-        let is_isolated = links.isolated.contains(&from) || links.isolated.contains(&to);
-        if is_isolated
-            || links.cut.contains(&(from, to))
-            || self.draw(0..1_000) < links.loss_per_mille
-        {
-            return None;
-        } else if self.draw(0..1_000) < links.loss_per_mille {
-            // A retransmission delays the whole lane.
-            delay += Duration::from_millis(self.draw(200..1_500));
-        }
+    /// Founds the next generation at the owner's node, and loads a key. No spec follows.
+    pub async fn begin_restore(&self) {
+        let (app, stores) = (self.app(), self.stores(0).expect("the node runs"));
+        let (overlay, mut table) = (app.id().overlay, app.table.clone());
+        table.generation += 1;
+        table.group += 1;
+        stores.found(overlay, &table).await.expect("it is new");
 
-        let at = Instant::now() + delay;
-        let last = links.last_arrivals.entry((from, to, lane)).or_insert(at);
-        *last = at.max(*last + Duration::from_millis(1));
-        Some(*last)
+        let store = StoreId {
+            overlay,
+            group: table.group,
+        };
+        let entry = StateEntry::new(Some(String::new()), "k".to_owned(), "v".into());
+        stores.load(store, vec![entry]).await.expect("it fits");
     }
 
     fn amend(&self, change: impl FnOnce(&mut StateTable)) {

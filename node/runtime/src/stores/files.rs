@@ -44,6 +44,8 @@ pub(super) struct StoreFiles {
     reserved: Mutex<BTreeMap<OverlayId, u64>>,
     /// The copies that are larger than their reservation.
     outgrown: Mutex<BTreeSet<StoreId>>,
+    /// The size that a founded group may reach before a spec names it. Bounded by the files.
+    founded: Mutex<BTreeMap<StoreId, u64>>,
     /// The records that are on disk.
     saved: Mutex<BTreeMap<OverlayId, Arc<StoreApp>>>,
 }
@@ -66,6 +68,7 @@ impl StoreFiles {
             state,
             reserved: Mutex::default(),
             outgrown: Mutex::default(),
+            founded: Mutex::default(),
             saved: Mutex::default(),
         }
     }
@@ -113,6 +116,13 @@ impl StoreFiles {
         }
     }
 
+    /// A founder that is no host needs no room, unless a restore fills its file.
+    pub(super) fn admit_founded(&self, store: StoreId, bytes_max: u64) {
+        if self.check_room(store.overlay, bytes_max).is_ok() {
+            lock(&self.founded).insert(store, bytes_max.saturating_mul(RESERVE_FACTOR));
+        }
+    }
+
     /// Whether the copy must stop, because its leader could otherwise fill the disk.
     pub(super) fn is_overfull(&self, store: StoreId) -> bool {
         lock(&self.outgrown).contains(&store) && self.state.room_for_stores() == 0
@@ -143,6 +153,10 @@ impl StoreFiles {
         File::options().write(true).open(spare)?.set_modified(now)
     }
 
+    pub(super) fn delete(&self, store: StoreId) -> io::Result<()> {
+        fs::remove_file(self.path(store, STORE_EXTENSION))
+    }
+
     /// All files of an application, the last used first.
     pub(super) fn open_all(&self, overlay: OverlayId) -> Vec<(StoreId, StoreFile)> {
         let mut files = self.list();
@@ -170,6 +184,7 @@ impl StoreFiles {
         let mut reserved = BTreeMap::new();
         let mut outgrown = BTreeSet::new();
         let mut unwritten_bytes = 0;
+        lock(&self.founded).retain(|store, _| self.exists(*store));
 
         for file in self.list() {
             let overlay = file.store.overlay;
@@ -195,7 +210,10 @@ impl StoreFiles {
             let current = app.filter(|app| is_in_use && app.id() == file.store);
             let reservation = current.map_or(0, |app| RESERVE_FACTOR * app.table.bytes_max);
             unwritten_bytes += reservation.saturating_sub(file.bytes);
-            if is_in_use && file.bytes > reservation + SLACK_BYTES {
+
+            let founded = lock(&self.founded).get(&file.store).copied();
+            let allowed = founded.filter(|_| current.is_none()).unwrap_or(reservation);
+            if is_in_use && file.bytes > allowed + SLACK_BYTES {
                 outgrown.insert(file.store);
             }
 
@@ -282,139 +300,4 @@ fn has_extension(path: &Path, extension: &str) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use opus_apps::{AppKind, PeerName, Spec, StateTable};
-    use opus_core::NodeId;
-
-    use super::*;
-
-    fn app() -> Arc<StoreApp> {
-        let node = PeerName(NodeId::from_index(1));
-        let mut spec = Spec::new("api", AppKind::Service, 1).unwrap();
-        spec.state = Some(Box::new(StateTable {
-            generation: 1,
-            group: 5,
-            hosts: vec![node],
-            former: Vec::new(),
-            node,
-            staleness_ms: Some(0),
-            bytes_max: 10 << 20,
-        }));
-        Arc::new(StoreApp::after(None, [1; 32], spec).unwrap())
-    }
-
-    #[test]
-    fn running_copy_reserves_space_and_its_spec_survives_a_restart() {
-        let temp = tempfile::tempdir().unwrap();
-        let state = StateDir::open(temp.path()).unwrap();
-        state.enforce(50 << 20);
-        let (files, app) = (StoreFiles::new(state.clone()), app());
-        let (store, other) = (app.id(), OverlayId(1));
-        assert_eq!(files.check_room(other, 10 << 20), Ok(()));
-
-        files.open(store).unwrap();
-        let apps = BTreeMap::from([(store.overlay, app)]);
-        files.sweep(&apps, &[store].into(), &BTreeSet::new(), Duration::ZERO);
-        assert!(files.check_room(other, 10 << 20).is_err());
-        assert_eq!(files.check_room(store.overlay, 12 << 20), Ok(()));
-
-        assert_eq!(StoreFiles::new(state).load(), apps);
-    }
-
-    /// A directory with a limit of 50 MiB, whose copy of [`app`] has `mib`.
-    fn with_file(dir: &Path, mib: usize) -> StoreFiles {
-        let files = StoreFiles::new(StateDir::open(dir).unwrap());
-        files.open(app().id()).unwrap();
-        fs::write(files.path(app().id(), STORE_EXTENSION), vec![1; mib << 20]).unwrap();
-        files.state.enforce(50 << 20);
-        files
-    }
-
-    fn sweep(files: &StoreFiles, running: &[StoreId]) {
-        let apps = BTreeMap::from([(app().id().overlay, app())]);
-        let running = running.iter().copied().collect();
-        files.sweep(&apps, &running, &BTreeSet::new(), Duration::ZERO);
-    }
-
-    #[test]
-    fn replaced_file_leaves_room_for_its_successor_only() {
-        let temp = tempfile::tempdir().unwrap();
-        let files = with_file(temp.path(), 25);
-        sweep(&files, &[]);
-
-        assert_eq!(files.check_room(app().id().overlay, 10 << 20), Ok(()));
-        assert!(files.check_room(OverlayId(1), 10 << 20).is_err());
-    }
-
-    #[test]
-    fn copy_stops_only_beyond_both_its_reservation_and_the_limit() {
-        let (temp, store) = (tempfile::tempdir().unwrap(), app().id());
-        let files = with_file(temp.path(), 60);
-        sweep(&files, &[store]);
-        assert!(files.is_overfull(store));
-
-        files.state.enforce(100 << 20);
-        assert!(!files.is_overfull(store));
-
-        fs::write(files.path(store, STORE_EXTENSION), vec![1; 30 << 20]).unwrap();
-        files.state.enforce(10 << 20);
-        sweep(&files, &[store]);
-        assert!(!files.is_overfull(store));
-    }
-
-    #[test]
-    fn unwritten_end_of_a_file_takes_no_room() {
-        let (temp, store) = (tempfile::tempdir().unwrap(), app().id());
-        let files = with_file(temp.path(), 20);
-        let path = files.path(store, STORE_EXTENSION);
-        let file = File::options().write(true).open(path).unwrap();
-        file.set_len(80 << 20).unwrap();
-
-        files.state.enforce(50 << 20);
-        sweep(&files, &[store]);
-        assert!(!files.is_overfull(store));
-        assert_eq!(files.check_room(OverlayId(1), 2 << 20), Ok(()));
-    }
-
-    #[test]
-    fn mark_of_a_move_counts_once() {
-        let (temp, store) = (tempfile::tempdir().unwrap(), app().id());
-        let files = with_file(temp.path(), 0);
-        fs::write(files.path(store, STORE_MOVED_EXTENSION), []).unwrap();
-
-        assert!(files.open(store).unwrap().is_moved);
-        assert!(!files.open(store).unwrap().is_moved);
-    }
-
-    #[test]
-    fn only_a_known_unused_copy_expires_and_a_banned_one_goes_at_once() {
-        let temp = tempfile::tempdir().unwrap();
-        let (files, app) = (StoreFiles::new(StateDir::open(temp.path()).unwrap()), app());
-        let store = app.id();
-        let known = BTreeMap::from([(store.overlay, app)]);
-
-        let stays =
-            |days: u64, apps: &BTreeMap<_, _>, running: &[StoreId], banned: &[OverlayId]| {
-                files.open(store).unwrap();
-                let used_at =
-                    wall_clock::since_1970().saturating_sub(Duration::from_secs(days * 86_400));
-                let file = File::open(files.path(store, STORE_EXTENSION)).unwrap();
-                file.set_modified(SystemTime::UNIX_EPOCH + used_at).unwrap();
-
-                let running = running.iter().copied().collect();
-                files.sweep(
-                    apps,
-                    &running,
-                    &banned.iter().copied().collect(),
-                    Duration::ZERO,
-                );
-                files.exists(store)
-            };
-
-        assert!(stays(8, &known, &[store], &[]));
-        assert!(stays(8, &BTreeMap::new(), &[], &[]));
-        assert!(stays(6, &known, &[], &[]));
-        assert!(!stays(8, &known, &[], &[]));
-        assert!(!stays(0, &known, &[], &[store.overlay]));
-    }
-}
+mod tests;

@@ -79,6 +79,10 @@ impl Environment for Alone {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    fn delete_file(&self, _: StoreId) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     fn open_spares(&self, _: OverlayId) -> Vec<(StoreId, StoreFile)> {
         Vec::new()
     }

@@ -1,9 +1,11 @@
 //! `state export`, `state restore`, and what a node's backup does with stores.
 
-use std::fs;
+use std::{fs, process::Stdio};
+
+use tokio::{io::AsyncReadExt, process::Child};
 
 use super::{AT_OWNER, HOSTING, feed, host_flags, own, own_fails, own_json, table, with_store};
-use crate::bench::{Bench, assert_has, code, errors, noise};
+use crate::bench::{Bench, assert_has, code, errors, noise, until};
 
 async fn export(bench: &Bench, flags: &str) -> Vec<u8> {
     let line = format!("{AT_OWNER} state export api {flags}");
@@ -132,4 +134,63 @@ async fn host_with_a_lost_copy_does_not_export_a_replaced_generation() {
 
     let line = format!("state export api --from {from}");
     own_fails(&bench, &line, 6, "no readable copy").await;
+}
+
+/// Makes the store larger than one page of an export.
+async fn fill(bench: &Bench) {
+    for key in 0..6 {
+        let set = feed(bench, &format!("state set api {key} -"), &noise(200_000)).await;
+        assert_eq!(code(&set), 0, "{}", errors(&set));
+    }
+}
+
+/// Starts an export whose reader stops after the first byte.
+async fn stalled_export(bench: &Bench, flags: &str) -> Child {
+    let mut command = bench.command(&format!("{AT_OWNER} state export api {flags}"));
+    let command = command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut export = command.spawn().unwrap();
+
+    export.stdout.as_mut().unwrap().read_u8().await.unwrap();
+    export
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn store_recovers_if_an_export_under_writes_fills_the_disk_limit() {
+    let (bench, node) = with_store("--state-max 2MiB").await;
+    own(&bench, "limit --disk 30MB").await;
+    fill(&bench).await;
+    let stalled = stalled_export(&bench, "").await;
+
+    let value = noise(200_000);
+    until("the copy stops", async || {
+        feed(&bench, "state set api 0 -", &value).await;
+        node.log().contains("outgrown")
+    })
+    .await;
+    until("the copy runs again", async || {
+        code(&bench.run(&format!("{AT_OWNER} state get api 5")).await) == 0
+    })
+    .await;
+
+    let ended = stalled.wait_with_output().await.unwrap();
+    assert_has(&errors(&ended), "begin it again");
+    assert!(export(&bench, "").await.len() > 1_200_000);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn interrupted_export_of_a_retired_store_can_be_repeated_at_once() {
+    let (bench, node) = with_store("").await;
+    let from = format!("--from {}", node.id().await);
+    fill(&bench).await;
+    own(&bench, "app retire api").await;
+    until("the copy has stopped", async || {
+        let line = format!("{AT_OWNER} state get api 0");
+        errors(&bench.run(&line).await).contains("retired")
+    })
+    .await;
+
+    stalled_export(&bench, &from).await.kill().await.unwrap();
+    assert!(export(&bench, &from).await.len() > 1_200_000);
 }
