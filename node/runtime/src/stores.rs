@@ -129,6 +129,13 @@ impl NodeStores {
         is_own || self.env.files.has_any(app.id().overlay)
     }
 
+    /// The live stores that this node hosts, or that its owner has deployed.
+    pub(crate) fn shown_apps(&self) -> Vec<Arc<StoreApp>> {
+        let mut apps = self.stores.apps();
+        apps.retain(|app| !app.spec.retired && app.trusts(self.env.me()) && self.is_concerned(app));
+        apps
+    }
+
     fn holds_store_of_others(&self) -> bool {
         let running = self.stores.running().into_iter();
         let mut apps = running.filter_map(|store| self.stores.app(store.overlay));

@@ -127,7 +127,7 @@ pub struct RunningApps {
 pub struct RunningApp {
     /// `name.owner`.
     pub app: String,
-    /// `site`, `program`, `event`, `service`, `stream` or `group`.
+    /// `site`, `program`, `event`, `service`, `store`, `stream` or `group`.
     pub kind: String,
     /// Its state, in words.
     pub state: String,

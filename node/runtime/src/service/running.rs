@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use opus_apps::{ContentKind, PeerName};
 use opus_ipc::message::{Role, machines::RunningApp};
+use opus_store::StoreApp;
 
 use super::{ctx::ServiceCtx, machines, shares::KeptShares};
 use crate::page::{
@@ -31,6 +32,14 @@ pub(super) fn summarise(ctx: &ServiceCtx, apps: &[AppOverview]) -> Vec<RunningAp
     );
 
     let mut running = describe_all(apps, &names);
+    // A store needs neither a replica nor content, so `apps` may lack it.
+    for store in ctx.stores.iter().flat_map(|node| node.shown_apps()) {
+        let line = describe_store(&store, &names);
+        if let Err(place) = running.binary_search_by(|other| other.app.cmp(&line.app)) {
+            running.insert(place, line);
+        }
+    }
+
     for (app, url) in entrances(ctx) {
         let event = event_of(&app, apps);
         let is_meant = |line: &&mut RunningApp| {
@@ -125,6 +134,16 @@ fn describe(app: &AppOverview, apps: &[AppOverview], names: &NodeNames) -> Runni
     kind.clone_into(&mut line.kind);
     line.state = state;
     line.replica_url = listed.into_iter().find_map(|replica| replica.url.clone());
+    line
+}
+
+fn describe_store(store: &StoreApp, names: &NodeNames) -> RunningApp {
+    let hosts: Vec<_> = store.table.hosts.iter().map(PeerName::to_string).collect();
+
+    let mut line = RunningApp::default();
+    line.app = store.name();
+    "store".clone_into(&mut line.kind);
+    line.state = format!("kept by {}", who(&hosts, names));
     line
 }
 

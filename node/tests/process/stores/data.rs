@@ -44,6 +44,15 @@ async fn values_counters_and_conditions_work_from_the_shell() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
+async fn status_lists_a_store_without_a_component() {
+    let (bench, _node) = with_store("").await;
+
+    let status = bench.run(&format!("{AT_OWNER} status")).await;
+    assert_has(&printed(&status), "store  kept by this node");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn input_beyond_a_limit_is_refused_with_its_code() {
     let (bench, _node) = with_store("--state-max 1KiB").await;
 

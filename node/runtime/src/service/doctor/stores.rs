@@ -34,8 +34,7 @@ enum ProblemKind {
 
 /// `None`: no store concerns this node.
 pub(super) async fn check(node: &NodeStores) -> Option<Check> {
-    let mut apps = node.stores.apps();
-    apps.retain(|app| !app.spec.retired && app.trusts(node.env.me()) && node.is_concerned(app));
+    let apps = node.shown_apps();
     if apps.is_empty() {
         return None;
     }
