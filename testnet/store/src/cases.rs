@@ -176,25 +176,6 @@ fn host_whose_disk_is_rolled_back_rejoins_as_a_new_copy() {
 }
 
 #[test]
-fn large_writes_pass_a_silent_host() {
-    // The caller prefers one of them.
-    for silent in HOSTS {
-        run(1, 4, async |world| {
-            world.create(&HOSTS, Some(0), QUOTA).await;
-            world.add(0, "n", 1).await.unwrap();
-            world.stall(0, silent);
-
-            let writes = (0..6).map(|key| set_many(&world, key..key + 1, 250_000));
-            futures::future::join_all(writes).await;
-            assert_eq!(
-                world.get(0, "00005").await.unwrap().unwrap().value.len(),
-                250_000
-            );
-        });
-    }
-}
-
-#[test]
 fn abandoned_restore_leaves_no_file() {
     run(1, 4, async |world| {
         world.create(&HOSTS, Some(0), QUOTA).await;

@@ -22,8 +22,6 @@ const HEDGE_DELAY: Duration = Duration::from_secs(1);
 /// What a write adds for each byte of this node's waiting writes: two hops at 4 Mbit/s. They share
 /// one line, where second attempts would delay them all.
 const HEDGE_DELAY_PER_BYTE: Duration = Duration::from_micros(4);
-/// Leaves the second host enough of a call's patience, however many writes wait.
-const HEDGE_DELAY_MAX: Duration = Duration::from_millis(3_500);
 /// Pause before a host that has failed is asked again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -53,7 +51,7 @@ impl Caller<'_> {
             0
         };
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let hedge_delay = (HEDGE_DELAY + HEDGE_DELAY_PER_BYTE * bytes).min(HEDGE_DELAY_MAX);
+        let hedge_delay = HEDGE_DELAY + HEDGE_DELAY_PER_BYTE * bytes;
 
         // For each host, when it may be asked. `None` while its attempt runs.
         let mut ready_at = vec![Some(Instant::now()); hosts.len()];

@@ -39,13 +39,6 @@ impl StoreWorld {
         lock(&self.links).cut.insert((from, to));
     }
 
-    /// Holds back the calls from one node to another for a minute, without an error.
-    pub fn stall(&self, from: u32, to: u32) {
-        let until = Instant::now() + Duration::from_secs(60);
-        let arrivals = &mut lock(&self.links).last_arrivals;
-        arrivals.insert((from, to, StoreLane::Calls), until);
-    }
-
     pub fn isolate(&self, node: u32) {
         lock(&self.links).isolated.insert(node);
     }
