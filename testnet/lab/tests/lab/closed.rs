@@ -17,6 +17,7 @@ use tokio::{
 };
 
 const BAR: Duration = Duration::from_secs(5);
+const LIST_BAR: Duration = Duration::from_secs(30);
 const SETTLE: Duration = Duration::from_secs(20);
 
 fn key() -> NetworkKey {
@@ -228,11 +229,12 @@ async fn revocation_and_expulsion_take_under_5_s_among_100_nodes() {
 }
 
 /// Waits until each of three nodes lists all machines by name, and exactly `offline` as such.
+/// Returns the time that this takes.
 #[expect(
     clippy::print_stderr,
     reason = "docs/reference/performance.md has these figures"
 )]
-async fn assert_listed_within_30_s(lab: &Lab, what: &str, offline: &[usize]) {
+async fn time_until_listed(lab: &Lab, what: &str, offline: &[usize]) -> Duration {
     let began = Instant::now();
     let mut expected: Vec<_> = offline
         .iter()
@@ -253,7 +255,7 @@ async fn assert_listed_within_30_s(lab: &Lab, what: &str, offline: &[usize]) {
 
             let (named, waited) = (named.count(), began.elapsed());
             assert!(
-                waited < Duration::from_secs(30),
+                waited < 4 * LIST_BAR,
                 "{what}: {node} has {named} names, and misses {}",
                 missing.len()
             );
@@ -264,6 +266,7 @@ async fn assert_listed_within_30_s(lab: &Lab, what: &str, offline: &[usize]) {
         }
     }
     eprintln!("{what}: {:?}", began.elapsed());
+    began.elapsed()
 }
 
 /// One server, and homes that all join at the same moment.
@@ -291,7 +294,8 @@ async fn assert_town_lists_its_machines(homes: u32) {
         );
         sleep(Duration::from_millis(100)).await;
     }
-    assert_listed_within_30_s(&lab, "after the last admission", &[]).await;
+    eprintln!("all are admitted: {:?}", began.elapsed());
+    let joined = time_until_listed(&lab, "after the last admission", &[]).await;
 
     sleep(3 * SETTLE).await;
     let traffic = || {
@@ -302,15 +306,20 @@ async fn assert_town_lists_its_machines(homes: u32) {
     sleep(2 * SETTLE).await;
     let per_member = (traffic() - before) / (2 * SETTLE.as_secs()) / u64::from(homes);
     eprintln!("idle server: {per_member} B/s for each member");
-    assert!(per_member <= 400);
 
     lab.kill(2).await;
     lab.wires().network().partition(&[3]).unwrap();
-    assert_listed_within_30_s(&lab, "after a crash and a cut", &[2, 3]).await;
+    let lost = time_until_listed(&lab, "after a crash and a cut", &[2, 3]).await;
 
     lab.restart(2).unwrap();
     lab.wires().network().repair_all();
-    assert_listed_within_30_s(&lab, "after their return", &[]).await;
+    let returned = time_until_listed(&lab, "after their return", &[]).await;
+
+    // A large town takes long, so one miss must not hide the other figures.
+    assert!(per_member <= 400);
+    for time in [joined, lost, returned] {
+        assert!(time < LIST_BAR, "{time:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
