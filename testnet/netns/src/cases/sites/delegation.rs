@@ -3,7 +3,11 @@
 //! The host `root` has the parent zone, `ca` the authority, and `v` the visitors. These are 10, 60
 //! and 120 ms from the gateways.
 
-use std::{fmt::Write as _, fs, time::Duration};
+use std::{
+    fmt::{self, Write as _},
+    fs,
+    time::Duration,
+};
 
 use anyhow::{Context, ensure};
 use serde_json::json;
@@ -27,6 +31,19 @@ const DAY_S: u32 = 86_400;
 struct Resolver {
     port: u16,
     _process: Child,
+}
+
+#[derive(Default)]
+struct FailedVisit {
+    /// When it began, after the gateway's death.
+    at: Duration,
+    cause: String,
+}
+
+impl fmt::Display for FailedVisit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "a visit failed after {:?}: {}", self.at, self.cause)
+    }
 }
 
 /// Returns the time from a gateway's death to the last visit that fails.
@@ -81,12 +98,10 @@ pub(in crate::cases) async fn three(bed: &mut Bed, limit: Duration) -> anyhow::R
         last_failure(bed, &bind, 2 * limit),
         last_failure(bed, &unbound, 2 * limit)
     );
-    ensure!(
-        bind.max(unbound) < limit,
-        "visits failed after {bind:?} and {unbound:?}"
-    );
+    let last = bind.at.max(unbound.at);
+    ensure!(last < limit, "with BIND {bind}; with Unbound {unbound}");
     bed.ensure_no_ban()?;
-    Ok(bind.max(unbound))
+    Ok(last)
 }
 
 /// Adds the entry at all gateways at once. Returns the records that they print.
@@ -224,13 +239,14 @@ async fn count_near(bed: &Bed, program: &str, port: u16) -> anyhow::Result<usize
     Ok(count)
 }
 
-/// Visits for `span`. Returns the time at which the last failed visit began.
-async fn last_failure(bed: &Bed, resolver: &Resolver, span: Duration) -> Duration {
-    let (begun, mut last) = (Instant::now(), Duration::ZERO);
+/// Visits for `span`.
+async fn last_failure(bed: &Bed, resolver: &Resolver, span: Duration) -> FailedVisit {
+    let (begun, mut last) = (Instant::now(), FailedVisit::default());
     while begun.elapsed() < span {
         let at = begun.elapsed();
-        if visit(bed, resolver).await.is_err() {
-            last = at;
+        if let Err(error) = visit(bed, resolver).await {
+            let cause = format!("{error:#}");
+            last = FailedVisit { at, cause };
         }
         sleep(Duration::from_millis(500)).await;
     }
@@ -239,14 +255,13 @@ async fn last_failure(bed: &Bed, resolver: &Resolver, span: Duration) -> Duratio
 
 /// Returns the address of the gateway that has served the page.
 async fn visit(bed: &Bed, resolver: &Resolver) -> anyhow::Result<String> {
-    let ip = shell(
-        bed,
-        "v",
-        &format!("dig +short -p {} @127.0.0.1 {NAME}", resolver.port),
-    )
-    .await?;
+    // Two attempts, as in the C library. dig reports a first one that times out before the answer.
+    let lookup = format!("dig +short +tries=2 -p {} @127.0.0.1 {NAME}", resolver.port);
+    let printed = shell(bed, "v", &lookup).await?;
+    let ip = printed.lines().last().context("the name has no address")?;
+
     shell(bed, "v", &request_to(ip.parse()?)).await?;
-    Ok(ip)
+    Ok(ip.to_owned())
 }
 
 fn request_to(ip: std::net::IpAddr) -> String {
