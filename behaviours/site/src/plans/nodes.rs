@@ -47,8 +47,7 @@ struct RelayNode {
     is_sink: bool,
     /// Nodes of its cell that it suggested as further relay nodes.
     nearby: Vec<Contact>,
-    /// When its assignment was last sent, and with which peers.
-    assigned: Option<(Time, BTreeSet<NodeId>)>,
+    assigned: Option<SentAssignment>,
     /// Start of the wait for its reply, while one is pending.
     awaited_since: Option<Time>,
     is_active: bool,
@@ -56,6 +55,15 @@ struct RelayNode {
     may_have_restarted: bool,
     active_since: Time,
     excluded_until: Time,
+}
+
+/// The assignment that a node has last been sent.
+#[derive(Clone, Debug)]
+struct SentAssignment {
+    at: Time,
+    /// The peers to monitor, and whether each is essential. A node with a slow line monitors only
+    /// the first few, so it needs a new assignment when another peer becomes essential.
+    peers: BTreeMap<NodeId, bool>,
 }
 
 /// The nodes that a plan should use.
@@ -171,13 +179,19 @@ impl RelayNodes {
         }
         let mut due = DueAssignments::default();
         for (&id, linked) in &self.mesh {
-            let peers = self.peers(&rollout.successors(id), linked, |peer| {
+            let is_essential = |peer| {
                 if self.is_sink(id) {
                     peer == me
                 } else {
                     self.is_sink(peer)
                 }
-            });
+            };
+            let peers = self.peers(&rollout.successors(id), linked, is_essential);
+            let ranked: BTreeMap<NodeId, bool> = peers
+                .iter()
+                .map(|peer| (peer.id, is_essential(peer.id)))
+                .collect();
+
             let Some(node) = self.nodes.get_mut(&id) else {
                 continue;
             };
@@ -188,16 +202,19 @@ impl RelayNodes {
                 due.unresponsive.push(id);
                 continue;
             }
-            let ids: BTreeSet<NodeId> = peers.iter().map(|peer| peer.id).collect();
+
             let interval = node
                 .awaited_since
                 .map_or(RENEW_INTERVAL, |_| RETRY_INTERVAL);
             let is_current = node
                 .assigned
                 .as_ref()
-                .is_some_and(|(at, sent)| now.since(*at) < interval && *sent == ids);
+                .is_some_and(|sent| now.since(sent.at) < interval && sent.peers == ranked);
             if !is_current {
-                node.assigned = Some((now, ids));
+                node.assigned = Some(SentAssignment {
+                    at: now,
+                    peers: ranked,
+                });
                 node.awaited_since.get_or_insert(now);
                 due.assignments.push((id, peers));
             }
@@ -270,12 +287,12 @@ impl RelayNodes {
             return false;
         };
         // A node that was never enlisted has no part to lose.
-        let Some((assigned_at, _)) = node.assigned else {
+        let Some(SentAssignment { at, .. }) = node.assigned else {
             return false;
         };
         node.may_have_restarted = true;
         // A node that rejoins repeatedly is enlisted once per retry interval.
-        let is_due = now.since(assigned_at) >= RETRY_INTERVAL;
+        let is_due = now.since(at) >= RETRY_INTERVAL;
         if is_due {
             node.assigned = None;
         } else {
@@ -381,6 +398,32 @@ mod tests {
         };
         nodes.select(later, &me, many);
         assert_eq!(nodes.ids().len(), RELAY_NODES_MAX);
+    }
+
+    #[test]
+    fn relay_that_becomes_a_sink_is_monitored_first_at_once() {
+        let mut nodes = RelayNodes::default();
+        let me = Contact::bare(NodeId::from_index(0));
+        let mut peers_of_source = |second, sinks| {
+            let (now, others) = (Time::from_secs(second), contacts(1..3));
+            nodes.select(now, &me, Candidates { sinks, others });
+
+            let due = nodes.due_assignments(now, me.id, &Rollout::default());
+            for (id, _) in &due.assignments {
+                nodes.on_enlisted(*id, None, Vec::new());
+            }
+
+            let own = due.assignments.into_iter().find(|(id, _)| *id == me.id);
+            own.map(|(_, peers)| peers)
+        };
+
+        let mut peers = contacts(1..3);
+        assert_eq!(peers_of_source(1, Vec::new()), Some(peers.clone()));
+        assert_eq!(peers_of_source(2, Vec::new()), None);
+
+        peers.reverse();
+        assert_eq!(peers_of_source(3, contacts(2..3)), Some(peers));
+        assert_eq!(peers_of_source(4, contacts(2..3)), None);
     }
 
     #[test]

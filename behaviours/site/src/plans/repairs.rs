@@ -1,9 +1,14 @@
-//! Accounts for the losses that QUIC repairs by itself, so that a plan adds no path for them.
+//! Accounts for the losses that QUIC repairs by itself, so that a plan adds no path for them,
+//! and for those that slow a link too much.
 
 use opus_model::{Network, flow::Reach, multicast::Sinks, network::Flow};
 
 /// Above this loss, repairs add much delay, and the congestion window begins to shrink.
 const HEAVY_LOSS: f64 = 0.08;
+
+/// Any other link sends with CUBIC. With this loss and one-way delay, it carries 7 Mbit/s at most.
+const CUBIC_LOSS: f64 = 0.01;
+const CUBIC_DELAY_MS: f64 = 10.0;
 
 /// The cost of a link with heavy loss, in sends. Any usual detour is cheaper.
 const HEAVY_COST: f64 = 8.0;
@@ -34,11 +39,14 @@ pub(super) fn after_repairs(
     let reaches: Vec<Reach<'_>> = flow.sinks.iter().map(reach_of).collect();
     let mut links = network.links().to_vec();
 
-    for (index, link) in links
-        .iter_mut()
-        .enumerate()
-        .filter(|&(index, _)| is_repaired(index))
-    {
+    for (index, link) in links.iter_mut().enumerate() {
+        if !is_repaired(index) {
+            if network.miss(index) > CUBIC_LOSS && link.delay_ms >= CUBIC_DELAY_MS {
+                link.cost = HEAVY_COST;
+            }
+            continue;
+        }
+
         if network.miss(index) > HEAVY_LOSS {
             link.cost = HEAVY_COST;
             continue;
@@ -111,6 +119,28 @@ mod tests {
     fn adds_a_path_only_without_time_for_repairs() {
         assert_eq!(primary_links(0.05, 0.05, 400.0), [0]);
         assert_eq!(primary_links(0.05, 0.05, 100.0), [0, 1, 2]);
+    }
+
+    #[test]
+    fn only_a_distant_and_lossy_link_over_tcp_is_costly() {
+        let is_costly = |loss, delay_ms| {
+            let link = Link {
+                loss,
+                ..Link::new(0, 1, delay_ms)
+            };
+            let network = Network::new(2, vec![link], vec![]).unwrap();
+            let flow = Sinks {
+                source: 0,
+                sinks: &[1],
+                deadline_ms: 400.0,
+            };
+
+            after_repairs(&network, &flow, |_| false).links()[0].cost > 2.0
+        };
+
+        assert!(is_costly(0.04, 50.0));
+        assert!(!is_costly(0.002, 50.0));
+        assert!(!is_costly(0.04, 2.0));
     }
 
     #[test]
