@@ -89,6 +89,8 @@ struct Deal {
     /// Of a file: the bytes that occupy the window of `latest` until it announces the piece.
     unconfirmed_bytes: Option<usize>,
     repeats: usize,
+    /// Whether its missing echo has been counted, and its repeat waits for the ration.
+    is_owed: bool,
 }
 
 impl Deal {
@@ -255,6 +257,7 @@ impl Dealer {
             echo: hand.echo,
             unconfirmed_bytes,
             repeats: earlier.map_or(0, |deal| deal.repeats),
+            is_owed: false,
         };
         self.watched.insert(number, deal);
         (self.last_hand, self.dealt_at) = (peer, Some(now));
@@ -316,7 +319,7 @@ impl Dealer {
                     .filter(|(other, _)| !deal.given.contains(other));
                 let is_proven = others.any(|(_, other)| has(other, number) == Holding::Received);
                 self.on_echo(now, number, is_proven);
-            } else if took >= self.patience(bulk) || !partners.contains_key(&peer) {
+            } else if deal.is_owed || took >= self.patience(bulk) || !partners.contains_key(&peer) {
                 silent.push(number);
             } else {
                 continue;
@@ -367,7 +370,7 @@ impl Dealer {
     /// Without `is_proven`, the members may all have done without the piece. If the echo is late
     /// too, its receiver seems to withhold, and would use up the parity of each further segment.
     fn on_echo(&mut self, now: Time, number: u64, is_proven: bool) {
-        let Some(deal) = self.stop_watching(number) else {
+        let Some(deal) = self.stop_watching(number).filter(|deal| !deal.is_owed) else {
             return;
         };
         let took = now.since(deal.at);
@@ -390,6 +393,40 @@ impl Dealer {
         let Some(mut deal) = self.stop_watching(number) else {
             return;
         };
+        if !deal.is_owed {
+            self.blame(now, &deal);
+        }
+
+        let is_useful = if deal.is_owed {
+            now.since(deal.at) < 2 * bulk.hidden()
+        } else {
+            bulk.is_file() || (deal.repeats < REPEATS_MAX && self.hidden.contains_key(&number))
+        };
+        if !is_useful || self.undealt.contains_key(&number) {
+            return;
+        }
+
+        let is_line_up = self.echoed_at > Some(deal.at);
+        let spare = if is_line_up { 0 } else { OUTAGE_SPARE };
+        if !bulk.is_file() && !self.ration.spend(bytes, spare) {
+            // No member has this piece, so the next earnings go to it and not to their requests.
+            if is_line_up {
+                deal.is_owed = true;
+                self.watched.insert(number, deal);
+            }
+            return;
+        }
+
+        let given = deal.given.clone();
+        self.undealt.insert(number, Undealt { copies: 1, given });
+        if !bulk.is_file() {
+            (deal.repeats, deal.at, deal.is_owed) = (deal.repeats + 1, now, false);
+            self.watched.insert(number, deal);
+        }
+    }
+
+    /// Counts a missing echo against the receiver of `deal`.
+    fn blame(&mut self, now: Time, deal: &Deal) {
         self.usual_echo = (15 * self.usual_echo + now.since(deal.at)) / 16;
 
         let hand = self.hands.get_mut(&deal.latest);
@@ -397,21 +434,6 @@ impl Dealer {
             hand.echo = deal.doubled_echo(now);
             hand.rests_until = now + FILE_REST;
             hand.window.collapse();
-        }
-
-        let is_line_up = self.echoed_at > Some(deal.at);
-        let may_repeat = deal.repeats < REPEATS_MAX && self.hidden.contains_key(&number);
-        let spare = if is_line_up { 0 } else { OUTAGE_SPARE };
-        if self.undealt.contains_key(&number)
-            || !(bulk.is_file() || (may_repeat && self.ration.spend(bytes, spare)))
-        {
-            return;
-        }
-        let given = deal.given.clone();
-        self.undealt.insert(number, Undealt { copies: 1, given });
-        if !bulk.is_file() {
-            (deal.repeats, deal.at) = (deal.repeats + 1, now);
-            self.watched.insert(number, deal);
         }
     }
 

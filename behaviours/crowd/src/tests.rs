@@ -230,7 +230,7 @@ fn shed_member_withdraws_its_report_when_the_stream_ends() {
     net.members[SOURCE].up = 40.0;
     start_stream(&mut net);
     stream(&mut net, 10, 15);
-    assert_eq!(net.members[5].verdicts.last(), Some(&true));
+    assert!(net.members[5].is_told_at(net.now));
 
     let crowd = &mut net.members[5].crowd;
     crowd.disband(net.now);
@@ -254,20 +254,24 @@ fn whole_in_overload(proportion: impl Fn(u32) -> f64) -> usize {
     }
 
     // The last segments are still on their way.
-    let playable = |member: &Member| {
-        let pieces = |segment: u64| member.received.range(14 * segment..14 * segment + 14);
-        (25..47)
-            .filter(|&segment| pieces(segment).count() >= 13)
-            .count()
+    let segments = || 25..47_usize;
+    let is_playable = |member: &Member, segment: usize| {
+        let first = 14 * segment as u64;
+        member.received.range(first..first + 14).count() >= 13
     };
+
+    // A member may have returned since, so the verdict at each segment's deadline counts.
     for (index, member) in net.members.iter().enumerate().skip(1) {
-        let is_told = member.verdicts.last() == Some(&true);
-        assert!(is_told || playable(member) >= 11, "member {index} starves");
+        let is_lost_silently = |&segment: &usize| {
+            let due = net.published[14 * segment] + deadline;
+            !is_playable(member, segment) && !member.is_told_at(due)
+        };
+        let lost = segments().filter(is_lost_silently).count();
+        assert!(lost <= 4, "member {index} starves: {lost} segments");
     }
-    net.members[1..]
-        .iter()
-        .filter(|member| playable(member) == 22)
-        .count()
+
+    let is_whole = |member: &&Member| segments().all(|segment| is_playable(member, segment));
+    net.members[1..].iter().filter(is_whole).count()
 }
 
 #[test]

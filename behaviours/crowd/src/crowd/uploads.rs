@@ -21,8 +21,9 @@ use crate::{
 /// Interval at which a source looks for echoes and for room on its line.
 const DEAL_INTERVAL: Duration = Duration::from_millis(50);
 /// The source of a stream answers a request only while its ration keeps this many more pieces for
-/// parity and for pieces without an echo, which all members need.
-const RATION_SPARE: usize = 2;
+/// parity and for pieces without an echo, which all members need. A first receiver that crashes
+/// takes up to this many with it, in a small crowd.
+const RATION_SPARE: usize = 3;
 
 impl Crowd {
     /// Deals a new piece of a local flow to `copies` partners.
@@ -37,7 +38,7 @@ impl Crowd {
         if self.bulk.is_file() {
             flow.news.push(piece.id.number);
         } else {
-            dealer.ration.earn(now, copies * piece.bytes);
+            dealer.ration.earn(now, piece.bytes, copies);
         }
 
         self.deal(now);

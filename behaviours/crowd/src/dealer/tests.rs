@@ -313,6 +313,64 @@ fn piece_is_dealt_again_when_its_receiver_leaves() {
     }
 }
 
+/// A stream whose ration is spent, and whose piece 0 has had no echo although piece 1 has.
+fn table_with_an_owed_piece() -> Table {
+    let mut table = Table::new(STREAM, 5);
+    while table.dealer.ration.spend(PIECE_BYTES, 0) {}
+    table.publish(0);
+    table.publish(1);
+    table.announce(&table.peers(), 1..2);
+    table.review_after(300);
+    table.review_after(1_000);
+
+    assert_eq!(table.deal(0), None);
+    table
+}
+
+#[test]
+fn piece_without_an_echo_is_repeated_once_the_ration_allows_it() {
+    let mut table = table_with_an_owed_piece();
+    table.review_after(2_000);
+    table.dealer.ration.earn(table.now, PIECE_BYTES, 11);
+    table.review_after(50);
+
+    assert!(table.deal(0).is_some());
+}
+
+#[test]
+fn owed_piece_counts_once_against_its_receiver() {
+    let mut table = table_with_an_owed_piece();
+    let (receiver, usual) = (table.dealer.watched[&0].latest, table.dealer.usual_echo);
+    let echo = table.dealer.hands[&receiver].echo;
+    table.review_after(1_000);
+
+    assert_eq!(table.dealer.hands[&receiver].echo, echo);
+    assert_eq!(table.dealer.usual_echo, usual);
+}
+
+#[test]
+fn late_echo_or_age_ends_the_wait_for_the_ration() {
+    for (announced, ms) in [(0..2, 50), (1..2, 5_000)] {
+        let mut table = table_with_an_owed_piece();
+        table.announce(&table.peers(), announced);
+        table.dealer.ration.earn(table.now, PIECE_BYTES, 11);
+        table.review_after(ms);
+
+        assert_eq!(table.deal(0), None);
+        assert!(table.dealer.watched.is_empty());
+    }
+}
+
+#[test]
+fn pieces_of_an_outage_leave_the_ration_to_later_ones() {
+    let mut table = Table::new(STREAM, 5);
+    while table.dealer.ration.spend(PIECE_BYTES, 0) {}
+    table.publish(0);
+    table.review_after(2_000);
+
+    assert!(table.dealer.watched.is_empty());
+}
+
 #[test]
 fn stream_avoids_a_partner_with_late_echoes() {
     let (mut table, slow) = (Table::new(STREAM, 6), NodeId::from_index(3));

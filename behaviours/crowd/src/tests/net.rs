@@ -45,8 +45,8 @@ pub(super) struct Member {
     pub(super) received: BTreeMap<u64, Time>,
     /// When each upload began.
     pub(super) uploads: Vec<Time>,
-    /// Each [`Output::Shed`].
-    pub(super) verdicts: Vec<bool>,
+    /// Each [`Output::Shed`], with its time.
+    pub(super) verdicts: Vec<(Time, bool)>,
     pub(super) partners_max: usize,
     /// Delay to the core of the network.
     delay: Duration,
@@ -57,6 +57,14 @@ pub(super) struct Member {
     timer: Option<Time>,
     /// All earlier pieces have arrived or expired.
     next: u64,
+}
+
+impl Member {
+    /// Whether it reported at `time` that it was shed.
+    pub(super) fn is_told_at(&self, time: Time) -> bool {
+        let latest = self.verdicts.iter().rfind(|&&(at, _)| at <= time);
+        latest.is_some_and(|&(_, is_shed)| is_shed)
+    }
 }
 
 enum Event {
@@ -284,7 +292,7 @@ impl Net {
                 }
             }
             Output::Farewell(peer) => self.send(at, peer, Message::FAREWELL),
-            Output::Shed(is_shed) => self.members[at].verdicts.push(is_shed),
+            Output::Shed(is_shed) => self.members[at].verdicts.push((self.now, is_shed)),
             Output::Upload(peer) if !self.members[at].waiting.contains(&peer) => {
                 self.members[at].waiting.push_back(peer);
             }
