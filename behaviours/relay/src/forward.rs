@@ -239,6 +239,8 @@ impl Forward {
         // Among the owner's frames, padding would escape the pace.
         if out.len() == start {
             self.write_padding(now, at, out, budget);
+        } else {
+            self.end_padding(at);
         }
         self.finish_batch(now, at, out.len() - start, out);
         self.report_losses(now, at);

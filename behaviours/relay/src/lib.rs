@@ -159,7 +159,7 @@ pub use crate::{
         FrameKind, HEADER_BYTES, Header, PIECE_MAX, flow_tag,
     },
     install::{InboundLink, Install, InstallError, OutboundLink, PrimaryLink},
-    line::{LineCommand, LineEstimate, Uploaded},
+    line::{BACKLOG_MEMORY, LineCommand, LineEstimate, Uploaded},
     peer::line_link::PathCounts,
     policy::{Behind, Policy},
     predecessor::Predecessor,

@@ -35,15 +35,18 @@ const WITNESSES: usize = 2;
 const CALM_INTERVAL: Duration = Duration::from_secs(2);
 /// The measurement ends after this time without traffic. It outlasts the pause between two bursts.
 const IDLE_AFTER: Duration = Duration::from_secs(3);
+/// A starved child leaves at most this long after the backlog that has starved it.
+pub const BACKLOG_MEMORY: Duration = Duration::from_secs(3);
 /// Traffic other than frames that starts a measurement, bytes per second.
 const OTHER_RATE_MIN: u64 = 32_000;
 /// A queue that jitter does not explain, and that even a short buffer holds.
 const QUEUE_EVIDENT: Duration = Duration::from_millis(15);
 /// The rate that is presumed of a line that has never been full, bytes per second: 12 Mbit/s.
 const RATE_PRESUMED: u64 = 1_500_000;
-/// Duration of a trial. The pace can grow fiftyfold in this time.
+/// Duration of a trial's padding. The pace can grow fiftyfold in this time.
 const TRIAL_TIME: Duration = Duration::from_secs(4);
-/// The same for a trial that has found a queue but not the rate. A lower rate takes more samples.
+/// Duration of a trial that waits for frames to leave, or has found a queue but not the rate. A
+/// lower rate takes more samples.
 const TRIAL_TIME_MAX: Duration = Duration::from_secs(14);
 /// The trial of an unmeasured line ends after this many bytes, which prove enough of a fast one.
 const FIRST_TRIAL_BYTES: u64 = 8 << 20;
@@ -58,8 +61,12 @@ pub enum LineCommand {
     Restore(LineEstimate),
     /// Tries a higher rate for a few seconds, with padding for a neighbour as work for others.
     Try,
-    /// Takes the rate that the line has carried lately for all that it can carry.
-    Doubt,
+    /// Takes the rate that the line has carried lately for all that it can carry, if the node's own
+    /// measurements agree with a child that has left as starved.
+    Doubt {
+        /// Whether another child has left too. A recent backlog then suffices.
+        is_shared: bool,
+    },
 }
 
 /// The driver's counters of the upload to peers beyond the line.
@@ -83,6 +90,8 @@ pub(crate) struct LineMeter {
     active_until: Time,
     /// Until this time, the line counts as carrying the pieces of a stream.
     pieces_until: Time,
+    /// When the line last had a queue, or frames waited for any link.
+    backlog_at: Option<Time>,
     /// Earliest time of the next search for a witness.
     recruit_at: Time,
     estimator: Estimator,
@@ -99,8 +108,11 @@ struct Trial {
     /// If the line was unmeasured: the acknowledged bytes at which the trial ends early.
     enough: Option<u64>,
     padded_bytes: usize,
+    padded_since: Option<Time>,
     /// Whether frames wait for the pace, which padding must not take from them.
     is_yielding: bool,
+    /// Whether the padding waits in its transport.
+    has_backlog: bool,
 }
 
 /// The upload that no report acknowledges: tunnels, circuits, messages and frames for earlier
@@ -162,8 +174,9 @@ impl LineMeter {
             .is_some_and(|trial| trial.link == peer && !trial.is_yielding)
     }
 
-    pub(crate) fn on_padded(&mut self, bytes: usize) {
+    pub(crate) fn on_padded(&mut self, now: Time, bytes: usize) {
         if let Some(trial) = &mut self.trial {
+            trial.padded_since.get_or_insert(now);
             trial.padded_bytes += bytes;
             if trial.padded_bytes >= TRIAL_PADDING_BYTES {
                 self.trial = None;
@@ -178,8 +191,16 @@ impl LineMeter {
         self.trial = None;
     }
 
-    pub(crate) fn doubt(&mut self, now: Time) {
-        self.estimator.doubt(now);
+    /// See [`LineCommand::Doubt`]. Frames also wait for one slow child, but do not fill the line.
+    pub(crate) fn doubt(&mut self, now: Time, is_shared: bool) {
+        let had_backlog = self.backlog_at.is_some_and(|at| now < at + BACKLOG_MEMORY);
+        if self.is_full(now) || (is_shared && had_backlog) {
+            self.estimator.doubt(now);
+        }
+    }
+
+    pub(crate) const fn backlog_at(&self) -> Option<Time> {
+        self.backlog_at
     }
 
     /// Padding avoids the links that carry frames if it can.
@@ -195,7 +216,9 @@ impl LineMeter {
                 since: now,
                 enough: (!self.estimate().is_measured).then_some(enough),
                 padded_bytes: 0,
+                padded_since: None,
                 is_yielding: false,
+                has_backlog: false,
             });
             self.on_busy(now);
             peers.wake_empty(at);
@@ -287,8 +310,9 @@ impl LineMeter {
             self.estimator
                 .on_acked(now, observation, is_drained.then_some(round_trip));
         }
+        let congestion = self.is_congested(now).then_some(self.queueing);
         self.pace
-            .step(now, self.queueing, round_trip, &mut self.estimator);
+            .step(now, congestion, round_trip, &mut self.estimator);
     }
 
     /// Ends a trial, repeats overdue queries, and keeps the witnesses. Call it at [`INTERVAL`]
@@ -320,12 +344,16 @@ impl LineMeter {
                 .extend(free.iter().take(WITNESSES - witnesses).map(|(.., at)| at));
         }
         self.review_queue(now, peers);
-        if self.links.iter().any(|&at| peers.get(at).room() == 0) {
+        if self.has_backlog(now, peers) {
+            self.backlog_at = Some(now);
+        }
+        if self.trial.is_some() || self.links.iter().any(|&at| peers.get(at).room() == 0) {
             self.on_busy(now);
         }
         if !self.is_active(now) {
             // The queue to which the pace has yielded will be gone when frames return.
             self.is_suspect = false;
+            self.estimator.on_idle();
             self.pace = LinePace::default();
             self.pace.adopt(self.estimate());
         }
@@ -339,15 +367,17 @@ impl LineMeter {
         let is_done = trial.enough.is_some_and(|enough| {
             self.estimator.estimate().is_measured || self.estimator.acked() >= enough
         });
-        let time = if self.estimator.is_unsettled(trial.since) {
-            TRIAL_TIME_MAX
-        } else {
-            TRIAL_TIME
-        };
-        if is_done || trial.since + time <= now || peers.link(trial.link).is_none() {
+        let has_padded = trial.padded_since.is_some_and(|at| at + TRIAL_TIME <= now);
+        let is_over = trial.since + TRIAL_TIME_MAX <= now
+            || (has_padded && !self.estimator.is_unsettled(trial.since));
+        if is_done || is_over || peers.link(trial.link).is_none() {
             self.trial = None;
             return;
         }
+
+        let padded = peers.link(trial.link);
+        trial.has_backlog = padded.is_some_and(|link| link.has_backlog() && !link.is_drained());
+
         let mut links = self.links.iter().filter(|&&at| peers.link(at).is_some());
         let frames_wait = links.any(|&at| peers.get(at).has_frames() && peers.get(at).room() > 0);
         if std::mem::replace(&mut trial.is_yielding, frames_wait) && !frames_wait {
@@ -368,7 +398,9 @@ impl LineMeter {
         self.queueing = witnessed.map_or(Duration::ZERO, |it| it.min(loaded.unwrap_or(it)));
         let target = pace::target(self.estimator.packet_rate(now));
         self.is_suspect = loaded.map_or(self.has_other_traffic(), |it| it > target);
-        let interval = if self.is_suspect {
+
+        // A trial must raise the pace, which takes reports. A low pace causes too few by itself.
+        let interval = if self.is_suspect || self.trial.is_some() {
             INTERVAL
         } else {
             CALM_INTERVAL
@@ -397,6 +429,26 @@ impl LineMeter {
         self.links.iter().filter(|&&at| is_held_up(at)).count()
     }
 
+    /// On a slow line, QUIC queues hardly more than the two packets that the target allows for. They
+    /// therefore count while padding waits in its transport.
+    fn is_congested(&self, now: Time) -> bool {
+        if self.trial.is_some_and(|trial| trial.has_backlog) {
+            self.queueing > pace::TARGET
+        } else {
+            self.queueing > pace::target(self.estimator.packet_rate(now))
+        }
+    }
+
+    /// Whether the line has a queue, or frames wait in the relay or in a transport.
+    fn has_backlog(&self, now: Time, peers: &Peers) -> bool {
+        let waits = |&at: &PeerIndex| {
+            let link = peers.link(at);
+            link.is_some_and(|link| link.is_held_up(now) || peers.get(at).has_frames())
+        };
+
+        self.has_queue(now) || self.links.iter().any(waits)
+    }
+
     /// Whether traffic without reports needs a measurement. It may be low only because of the pace.
     fn has_other_traffic(&self) -> bool {
         self.other.rate()
@@ -418,7 +470,7 @@ impl LineMeter {
             links,
             has_backlog,
             waiting: 0,
-            is_congested: self.queueing > pace::target(self.estimator.packet_rate(now)),
+            is_congested: self.is_congested(now),
             is_limited: self.other.is_limited,
             other_rate: self.other.rate(),
             pace: self.pace.rate(),

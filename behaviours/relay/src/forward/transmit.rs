@@ -218,6 +218,7 @@ impl Forward {
 
         // On the first substream, a query would overtake these frames.
         if written > 0 {
+            self.end_padding(at);
             self.finish_batch(now, at, written, &mut out);
             batches.extend(ParallelBatch::of_control(&mut out));
         }
@@ -403,10 +404,22 @@ impl Forward {
         out: &mut BytesMut,
         budget: usize,
     ) {
+        let Some(link) = self.peers.link_mut(at).filter(|_| self.line.pads(at)) else {
+            return;
+        };
+
+        let budget = budget.min(out.len() + link.start_padding(now));
         while self.line.pads(at) && out.len() < budget {
             self.write_line_header(now, at, LineLink::PADDING, PADDING_BYTES, out);
             out.resize(out.len() + PADDING_BYTES, 0);
-            self.line.on_padded(PADDING_BYTES);
+            self.line.on_padded(now, PADDING_BYTES);
+        }
+    }
+
+    /// Gives the link to `at` a window for frames again, if it has carried padding.
+    pub(super) fn end_padding(&mut self, at: PeerIndex) {
+        if let Some(link) = self.peers.link_mut(at) {
+            link.end_padding();
         }
     }
 

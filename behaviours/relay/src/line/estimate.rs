@@ -105,7 +105,7 @@ pub(super) struct Estimator {
     has_demand: bool,
     /// The rate of the last sample, if the line was full.
     full_rate: Option<u64>,
-    /// The rate at which the line was last measured; 0 if it never was.
+    /// The highest rate that the last measurement allows; 0 if there was none.
     measured_rate: u64,
     confirmed_until: Time,
     full_until: Time,
@@ -234,7 +234,15 @@ impl Estimator {
             let overdue = elapsed.filter(|time| *time >= SAMPLE_TIME_MIN && self.sample.bytes > 0);
             let running = overdue.map_or(u64::MAX, |time| rate(self.sample.bytes, time));
             self.measure(now, self.latest.min(running));
+
+            // For the same reason, the running sample is too low. A higher one only corrects it.
+            self.measured_rate = self.latest;
         }
+    }
+
+    /// Drops the running sample, which would otherwise span the pause that follows.
+    pub(super) fn on_idle(&mut self) {
+        self.sample = RateSample::default();
     }
 
     pub(super) fn on_written(&mut self, now: Time) {
@@ -493,6 +501,52 @@ mod tests {
         assert_eq!(estimate(&[600_000, 700_000, 600_000]), LINE);
         assert_eq!(estimate(&[600_000, 700_000, LINE, 600_000, 600_000]), LINE);
         assert_eq!(estimate(&[600_000, 700_000, 600_000, 600_000]), 700_000);
+    }
+
+    /// A report of `acked` bytes on a line without a queue.
+    fn calm(acked: u64) -> Observation {
+        Observation {
+            acked,
+            links: 0,
+            waiting: 0,
+            has_backlog: false,
+            is_congested: false,
+            is_limited: false,
+            other_rate: 0,
+            pace: None,
+        }
+    }
+
+    #[test]
+    fn late_reports_correct_a_doubt_but_do_not_end_it() {
+        let mut estimator = Estimator::default();
+        estimator.on_written(Time::ZERO);
+        estimator.on_acked(Time::from_secs(1), calm(400_000), None);
+        estimator.on_acked(Time::from_millis(1_500), calm(80_000), None);
+        estimator.doubt(Time::from_secs(2));
+        assert_eq!(estimator.estimate().bytes_per_s, 80_000);
+
+        estimator.on_acked(Time::from_secs(3), calm(170_000), None);
+        let estimate = estimator.estimate();
+        assert_eq!(
+            (estimate.bytes_per_s, estimate.is_measured),
+            (125_000, true)
+        );
+
+        estimator.on_acked(Time::from_secs(4), calm(600_000), None);
+        assert!(!estimator.estimate().is_measured);
+    }
+
+    #[test]
+    fn sample_does_not_span_an_idle_time() {
+        let mut estimator = Estimator::default();
+        estimator.on_written(Time::ZERO);
+        estimator.on_acked(Time::from_millis(500), calm(10_000), None);
+        estimator.on_idle();
+
+        estimator.on_written(Time::from_secs(15));
+        estimator.on_acked(Time::from_secs(16), calm(125_000), None);
+        assert_eq!(estimator.estimate().bytes_per_s, 125_000);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::peer::line_link::INTERVAL;
 
 /// The standing queue that counts as congestion, beyond two packets. LEDBAT's 100 ms would starve
 /// an upload with BBR, which keeps only a few milliseconds queued.
-const TARGET: Duration = Duration::from_millis(4);
+pub(super) const TARGET: Duration = Duration::from_millis(4);
 const TWO_PACKETS_BYTES: u64 = 3_000;
 /// The lowest pace, bytes per second. It keeps the reports flowing that show the end of a queue.
 const RATE_MIN: u64 = 12_000;
@@ -76,11 +76,12 @@ impl LinePace {
         }
     }
 
-    /// Adapts the pace to the line's `queueing`, at most once per round trip.
+    /// Adapts the pace at most once per round trip. `congestion` is the line's queue, if that
+    /// exceeds its target.
     pub(super) fn step(
         &mut self,
         now: Time,
-        queueing: Duration,
+        congestion: Option<Duration>,
         round_trip: Duration,
         estimator: &mut Estimator,
     ) {
@@ -90,7 +91,7 @@ impl LinePace {
         self.next_step = now + INTERVAL.max(round_trip + INTERVAL / 2);
         let (estimate, recent) = (estimator.estimate(), estimator.recent_rate(now));
         self.adopt(estimate);
-        if queueing > target(estimator.packet_rate(now)) && recent > 0 {
+        if let Some(queueing) = congestion.filter(|_| recent > 0) {
             self.cut(now, queueing, estimator);
             estimator.on_cut(now);
             return;

@@ -30,6 +30,9 @@ const WINDOW_MIN: u64 = 80 << 10;
 /// The first window is far ahead of a transport's slow start.
 const WINDOW_FIRST: u64 = 256 << 10;
 const WINDOW_MAX: u64 = 32 << 20;
+/// The first and smallest window of padding. Reports to the same peer can wait behind it, and a
+/// parent that lacks them stops sending. A line of 1 Mbit/s needs 260 ms for it.
+const WINDOW_PADDING: u64 = 32 << 10;
 /// The window grows below the first of these waits in the transport, and shrinks above the second.
 const BACKLOG: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(150));
 /// Partners request less once answers take twice as long, so a full line shows no longer wait.
@@ -74,6 +77,8 @@ pub(crate) struct LineLink {
     queried: u64,
     acked: u64,
     window: u64,
+    /// Whether the window is that of padding, because the link carries no frames.
+    is_padded: bool,
     written_at: Option<Time>,
     queried_at: Time,
     /// Whether a query must leave even without frames.
@@ -121,6 +126,7 @@ impl LineLink {
             queried: 0,
             acked: 0,
             window: WINDOW_FIRST,
+            is_padded: false,
             written_at: None,
             queried_at: Time::ZERO,
             wants_query: false,
@@ -164,11 +170,30 @@ impl LineLink {
         wire
     }
 
+    /// Prepares for padding. Returns the bytes that may be written before the next query.
+    pub(crate) fn start_padding(&mut self, now: Time) -> usize {
+        if !self.is_padded && !self.carries_frames(now) {
+            (self.is_padded, self.window) = (true, WINDOW_PADDING);
+        }
+
+        let batch = usize::try_from(self.query_spacing())
+            .ok()
+            .filter(|_| self.is_padded);
+        self.room().min(batch.unwrap_or(usize::MAX))
+    }
+
+    /// Returns to a window that admits large frames.
+    pub(crate) fn end_padding(&mut self) {
+        if std::mem::take(&mut self.is_padded) {
+            self.window = self.window.max(WINDOW_FIRST);
+        }
+    }
+
     /// Whether a query must follow the frames written so far.
     pub(crate) fn is_query_due(&self, now: Time) -> bool {
         let bytes = self.written - self.queried;
         let is_time = bytes >= QUERIED_BYTES_MIN && now - self.queried_at >= INTERVAL;
-        let is_large = bytes >= (self.window / 8).max(4 * QUERIED_BYTES_MIN);
+        let is_large = bytes >= self.query_spacing();
         self.wants_query || (!self.is_mute() && (is_time || is_large))
     }
 
@@ -240,7 +265,12 @@ impl LineLink {
         };
 
         if self.backlog > BACKLOG.1 + repairs {
-            self.window = self.window.saturating_sub(acked / 2).max(WINDOW_MIN);
+            let least = if self.is_padded {
+                WINDOW_PADDING
+            } else {
+                WINDOW_MIN
+            };
+            self.window = self.window.saturating_sub(acked / 2).max(least);
         } else if self.backlog < BACKLOG.0 + repairs && in_flight >= self.window / 2 {
             self.window = (self.window + acked).min(WINDOW_MAX);
         }
@@ -311,6 +341,12 @@ impl LineLink {
         !self.carries_frames(now)
     }
 
+    /// The bytes after which a query is due, however recent the last one is. A window holds several.
+    fn query_spacing(&self) -> u64 {
+        let least = if self.is_padded { 1 } else { 4 };
+        (self.window / 8).max(least * QUERIED_BYTES_MIN)
+    }
+
     /// The longest usual wait for lost packets.
     fn repair_time(&self) -> Duration {
         let is_lossy = self.path.as_ref().is_some_and(|path| path.counts.is_lossy);
@@ -340,6 +376,21 @@ mod tests {
         let link = link_with_piece();
         assert!(!link.is_held_up(Time::from_millis(190)));
         assert!(link.is_held_up(Time::from_millis(210)));
+    }
+
+    #[test]
+    fn padding_narrows_only_the_window_of_a_link_without_frames() {
+        let mut link = link_with_piece();
+        let room = link.room();
+        link.start_padding(Time::ZERO);
+        assert_eq!(link.room(), room);
+
+        link.acked = link.written;
+        link.start_padding(Time::from_secs(2));
+        assert_eq!(link.room() as u64, WINDOW_PADDING);
+
+        link.end_padding();
+        assert_eq!(link.room() as u64, WINDOW_FIRST);
     }
 
     #[test]

@@ -29,6 +29,8 @@ struct Bed {
     one_way: Duration,
     /// Whether the frames keep to the pace, as work for others does.
     is_lent: bool,
+    /// Whether the transports take more than control frames.
+    takes_frames: bool,
     /// Packets that the owner's own upload keeps in the queue, and those that it has sent.
     owner: (usize, u64),
     /// The modem's queue. The owner's packets have no peer.
@@ -46,6 +48,8 @@ struct Peer {
     transport: BytesMut,
     mbit: f64,
     credit: f64,
+    /// The transport adds no packet to a longer queue of the modem.
+    packets_max: usize,
     on_the_way: VecDeque<(Time, Bytes)>,
     arrived: BytesMut,
     answers: VecDeque<(Time, BytesMut)>,
@@ -76,6 +80,7 @@ impl Bed {
                 transport: BytesMut::new(),
                 mbit: f64::INFINITY,
                 credit: 0.0,
+                packets_max: usize::MAX,
                 on_the_way: VecDeque::new(),
                 arrived: BytesMut::new(),
                 answers: VecDeque::new(),
@@ -102,6 +107,7 @@ impl Bed {
             stream_mbit: 0.0,
             one_way: Duration::from_millis(round_trip_ms / 2),
             is_lent: false,
+            takes_frames: true,
             owner: (0, 0),
             queue: VecDeque::new(),
             credits: [0.0; 3],
@@ -117,14 +123,18 @@ impl Bed {
         self.queue_ms.clear();
         self.owner.1 = 0;
         for _ in 0..seconds * 1_000 {
-            self.now = self.now + STEP;
-            self.source.handle_timeout(self.now);
-            self.publish();
-            self.enqueue();
-            self.transmit();
-            self.answer();
-            while self.source.poll_event().is_some() {}
+            self.step();
         }
+    }
+
+    fn step(&mut self) {
+        self.now = self.now + STEP;
+        self.source.handle_timeout(self.now);
+        self.publish();
+        self.enqueue();
+        self.transmit();
+        self.answer();
+        while self.source.poll_event().is_some() {}
     }
 
     fn publish(&mut self) {
@@ -143,6 +153,7 @@ impl Bed {
     fn enqueue(&mut self) {
         let pace = self.source.pace().filter(|_| self.is_lent);
         let gain = pace.map_or(1e9, |pace| pace as f64 / 1e3);
+        let gain = if self.takes_frames { gain } else { 0.0 };
         self.credits[1] = (self.credits[1] + gain).min(10.0 * gain);
         let first = usize::try_from(self.now.0 / 1_000).unwrap();
         let turns = || (first..first + PEERS).map(|turn| turn % PEERS);
@@ -167,7 +178,9 @@ impl Bed {
             for index in turns() {
                 let peer = &mut self.peers[index];
                 let bytes = peer.transport.len().min(PACKET);
-                if bytes > 0 && peer.credit > 0.0 && (self.queue.len() as f64) < room {
+                let queued = self.queue.len();
+                let has_room = (queued as f64) < room && queued < peer.packets_max;
+                if bytes > 0 && peer.credit > 0.0 && has_room {
                     peer.credit -= bytes as f64;
                     self.queue
                         .push_back((Some(index), peer.transport.split_to(bytes).freeze()));
@@ -317,6 +330,93 @@ fn first_trial_measures_a_slow_line_and_ends_early_on_a_fast_one() {
         let (fraction, _) = bed.estimate();
         assert!((0.7..=1.2).contains(&fraction), "{line_mbit}: {fraction}");
         assert!(bed.sent < 16 << 20, "{line_mbit}: {}", bed.sent);
+    }
+}
+
+#[test]
+fn padding_delays_reports_to_the_neighbour_only_briefly() {
+    let mut bed = Bed::new(1.0, 0.0, 1, 2);
+    bed.is_lent = true;
+    bed.source.command(bed.now, Command::Line(LineCommand::Try));
+
+    let mut waiting_max = 0;
+    for _ in 0..8_000 {
+        bed.step();
+        waiting_max = waiting_max.max(bed.peers[0].transport.len());
+    }
+
+    let wait_ms = waiting_max as f64 / bytes_per_step(bed.line_mbit);
+    assert!(wait_ms < 400.0, "{wait_ms} ms");
+    bed.assert_measured();
+}
+
+#[test]
+fn trial_measures_a_slow_line_on_which_only_two_packets_queue() {
+    let mut bed = Bed::new(1.0, 0.0, 1, 2);
+    bed.is_lent = true;
+    bed.peers[0].packets_max = 2;
+    bed.source.command(bed.now, Command::Line(LineCommand::Try));
+    bed.run(5);
+
+    bed.assert_measured();
+}
+
+#[test]
+fn trial_with_a_slow_neighbour_says_nothing_about_the_line() {
+    let mut bed = Bed::new(20.0, 0.0, 1, 20);
+    bed.is_lent = true;
+    bed.peers[0].mbit = 1.0;
+    bed.source.command(bed.now, Command::Line(LineCommand::Try));
+    bed.run(15);
+
+    assert!(!bed.estimate().1, "{:?}", bed.estimate());
+}
+
+#[test]
+fn trial_that_waits_for_frames_still_measures_the_line() {
+    let mut bed = Bed::new(2.0, 0.2, 1, 20);
+    bed.is_lent = true;
+    bed.run(1);
+    bed.takes_frames = false;
+    bed.run(1);
+
+    bed.stream_mbit = 0.0;
+    bed.source.command(bed.now, Command::Line(LineCommand::Try));
+    bed.run(5);
+    bed.takes_frames = true;
+    bed.run(5);
+
+    bed.assert_measured();
+}
+
+#[test]
+fn doubt_of_two_children_counts_only_after_a_backlog() {
+    for (line_mbit, is_measured) in [(100.0, false), (1.0, true)] {
+        let mut bed = Bed::new(100.0, 2.0, 2, 20);
+        bed.run(3);
+        bed.line_mbit = line_mbit;
+        bed.run(1);
+        let doubt = LineCommand::Doubt { is_shared: true };
+        bed.source.command(bed.now, Command::Line(doubt));
+
+        assert_eq!(bed.estimate().1, is_measured, "{line_mbit}");
+        assert_eq!(bed.source.line_backlog_at().is_some(), is_measured);
+    }
+}
+
+#[test]
+fn doubt_of_one_child_counts_only_on_a_full_line() {
+    for (line_mbit, child_mbit, counts) in [(100.0, 1.0, false), (1.0, 100.0, true)] {
+        let mut bed = Bed::new(100.0, 2.0, 1, 20);
+        bed.run(3);
+        (bed.line_mbit, bed.peers[0].mbit) = (line_mbit, child_mbit);
+        bed.run(4);
+
+        let before = bed.source.line();
+        let doubt = LineCommand::Doubt { is_shared: false };
+        bed.source.command(bed.now, Command::Line(doubt));
+        assert_eq!(bed.source.line() != before, counts, "{before:?}");
+        assert_eq!(bed.estimate().1, counts);
     }
 }
 

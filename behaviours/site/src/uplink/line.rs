@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use opus_core::{NodeId, Time};
-use opus_relay::{LineCommand, LineEstimate};
+use opus_relay::{BACKLOG_MEMORY, LineCommand, LineEstimate};
 
 use crate::{
     ctx::Ctx,
@@ -19,7 +19,7 @@ const TRUSTED: u64 = 6_250_000;
 const TRIAL_PAUSE: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(240));
 /// Children may leave before their frames have measured the line. A trial follows after this time.
 const SUSPECT_DELAY: Duration = Duration::from_secs(2);
-/// Two children that leave as starved within this time refute the estimate.
+/// Two children that leave as starved within this time share their doubt of the estimate.
 const STARVED_WITHIN: Duration = Duration::from_secs(30);
 
 /// Follows the relay's estimate.
@@ -64,6 +64,16 @@ impl LineWatch {
         }
     }
 
+    /// Clears the line of suspicion if it has had no backlog. The child then starved because this
+    /// node did, and a trial would only burden a neighbour.
+    pub(super) fn review_suspicion(&mut self, now: Time, backlog_at: Option<Time>) {
+        if let Some((_, left_at)) = self.starved
+            && now >= left_at + SUSPECT_DELAY
+        {
+            self.is_suspect &= backlog_at.is_some_and(|at| at + BACKLOG_MEMORY >= left_at);
+        }
+    }
+
     /// The command for a trial, if one is due. `wants_more`: a tree needs more than the estimate.
     pub(super) fn poll_trial(&mut self, now: Time, wants_more: bool) -> Option<LineCommand> {
         let pause = (TRIAL_PAUSE.0 * (1 << self.trials.min(8))).min(TRIAL_PAUSE.1);
@@ -89,15 +99,17 @@ impl LineWatch {
         Some(LineCommand::Try)
     }
 
-    /// Records that `child` has left as starved. Returns the command if it is the second one.
+    /// Records that `child` has left as starved. Returns the command, unless a recent measurement
+    /// explains it.
     pub(super) fn on_starved(&mut self, now: Time, child: NodeId) -> Option<LineCommand> {
         self.is_suspect = true;
-        let (other, at) = self.starved.replace((child, now))?;
-        // A recent measurement already explains it.
+        let before = self.starved.replace((child, now));
+        let is_shared =
+            before.is_some_and(|(other, at)| other != child && now.since(at) <= STARVED_WITHIN);
+
         let is_explained =
             self.estimate.is_measured && now.since(self.estimate.at) < STARVED_WITHIN;
-        (other != child && now.since(at) <= STARVED_WITHIN && !is_explained)
-            .then_some(LineCommand::Doubt)
+        (!is_explained).then_some(LineCommand::Doubt { is_shared })
     }
 }
 
@@ -198,6 +210,27 @@ mod tests {
         assert!(watch.poll_trial(Time::ZERO, true).is_some());
         watch.update(&mut None, Some(LineEstimate::default()));
         assert_eq!(trials(&mut watch, true), [1, 241]);
+    }
+
+    #[test]
+    fn starved_child_causes_no_trial_without_a_backlog() {
+        let cases = [(None, false), (Some(2), false), (Some(9), true)];
+        for (backlog_s, is_tried) in cases {
+            let (mut watch, now) = (watch(MODEST, false), Time::from_secs(12));
+            watch.on_starved(Time::from_secs(10), NodeId::from_index(1));
+            watch.review_suspicion(now, backlog_s.map(Time::from_secs));
+
+            assert_eq!(watch.poll_trial(now, false).is_some(), is_tried);
+        }
+    }
+
+    #[test]
+    fn only_another_child_shares_a_doubt() {
+        let mut watch = watch(MODEST, false);
+        for (child, is_shared) in [(1, false), (1, false), (2, true)] {
+            let doubt = watch.on_starved(Time::from_secs(1), NodeId::from_index(child));
+            assert_eq!(doubt, Some(LineCommand::Doubt { is_shared }));
+        }
     }
 
     #[test]

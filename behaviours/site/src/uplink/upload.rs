@@ -85,6 +85,7 @@ impl Upload {
         traffic: &Traffic,
     ) {
         self.line.update(&mut ctx.line, traffic.line);
+        self.line.review_suspicion(now, traffic.backlog_at);
         // Pieces measure the line by using it, and padding would only delay them.
         if !traffic.fetching.is_empty() {
             self.trials_from = now + PIECES_PAUSE_MAX;
