@@ -13,6 +13,7 @@
 
 mod estimate;
 mod pace;
+mod trial;
 
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ pub use self::estimate::LineEstimate;
 use self::{
     estimate::{Estimator, Observation},
     pace::LinePace,
+    trial::Trial,
 };
 use crate::peer::{
     PeerIndex,
@@ -43,16 +45,6 @@ const OTHER_RATE_MIN: u64 = 32_000;
 const QUEUE_EVIDENT: Duration = Duration::from_millis(15);
 /// The rate that is presumed of a line that has never been full, bytes per second: 12 Mbit/s.
 const RATE_PRESUMED: u64 = 1_500_000;
-/// Duration of a trial's padding. The pace can grow fiftyfold in this time.
-const TRIAL_TIME: Duration = Duration::from_secs(4);
-/// Duration of a trial that waits for frames to leave, or has found a queue but not the rate. A
-/// lower rate takes more samples.
-const TRIAL_TIME_MAX: Duration = Duration::from_secs(14);
-/// The trial of an unmeasured line ends after this many bytes, which prove enough of a fast one.
-const FIRST_TRIAL_BYTES: u64 = 8 << 20;
-/// Any trial ends after this much padding, which 67 Mbit/s carry in [`TRIAL_TIME`]. A much faster
-/// line would stall the neighbour's children for all that time, if only by its acknowledgements.
-const TRIAL_PADDING_BYTES: usize = 32 << 20;
 
 /// A command that concerns the line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,21 +90,6 @@ pub(crate) struct LineMeter {
     pace: LinePace,
     other: OtherTraffic,
     trial: Option<Trial>,
-}
-
-/// A period in which one link carries padding.
-#[derive(Clone, Copy, Debug)]
-struct Trial {
-    link: PeerIndex,
-    since: Time,
-    /// If the line was unmeasured: the acknowledged bytes at which the trial ends early.
-    enough: Option<u64>,
-    padded_bytes: usize,
-    padded_since: Option<Time>,
-    /// Whether frames wait for the pace, which padding must not take from them.
-    is_yielding: bool,
-    /// Whether the padding waits in its transport.
-    has_backlog: bool,
 }
 
 /// The upload that no report acknowledges: tunnels, circuits, messages and frames for earlier
@@ -170,18 +147,11 @@ impl LineMeter {
 
     /// Whether `peer` gets padding.
     pub(crate) fn pads(&self, peer: PeerIndex) -> bool {
-        self.trial
-            .is_some_and(|trial| trial.link == peer && !trial.is_yielding)
+        self.trial.is_some_and(|trial| trial.pads(peer))
     }
 
     pub(crate) fn on_padded(&mut self, now: Time, bytes: usize) {
-        if let Some(trial) = &mut self.trial {
-            trial.padded_since.get_or_insert(now);
-            trial.padded_bytes += bytes;
-            if trial.padded_bytes >= TRIAL_PADDING_BYTES {
-                self.trial = None;
-            }
-        }
+        self.trial.take_if(|trial| !trial.on_padded(now, bytes));
     }
 
     pub(crate) fn restore(&mut self, estimate: LineEstimate) {
@@ -210,16 +180,7 @@ impl LineMeter {
             .filter(|(_, peer, link)| peer.users.edges > 0 && link.answers());
         let chosen = neighbours.min_by_key(|(_, _, link)| link.carries_frames(now));
         if let Some((at, ..)) = chosen {
-            let enough = self.estimator.acked() + FIRST_TRIAL_BYTES;
-            self.trial = Some(Trial {
-                link: at,
-                since: now,
-                enough: (!self.estimate().is_measured).then_some(enough),
-                padded_bytes: 0,
-                padded_since: None,
-                is_yielding: false,
-                has_backlog: false,
-            });
+            self.trial = Some(Trial::new(now, at, &self.estimator));
             self.on_busy(now);
             peers.wake_empty(at);
         }
@@ -361,27 +322,11 @@ impl LineMeter {
 
     /// Ends the trial, or pauses its padding while frames wait.
     fn review_trial(&mut self, now: Time, peers: &mut Peers) {
-        let Some(trial) = &mut self.trial else {
-            return;
-        };
-        let is_done = trial.enough.is_some_and(|enough| {
-            self.estimator.estimate().is_measured || self.estimator.acked() >= enough
-        });
-        let has_padded = trial.padded_since.is_some_and(|at| at + TRIAL_TIME <= now);
-        let is_over = trial.since + TRIAL_TIME_MAX <= now
-            || (has_padded && !self.estimator.is_unsettled(trial.since));
-        if is_done || is_over || peers.link(trial.link).is_none() {
-            self.trial = None;
-            return;
-        }
+        self.trial
+            .take_if(|trial| trial.is_over(now, &self.estimator, peers));
 
-        let padded = peers.link(trial.link);
-        trial.has_backlog = padded.is_some_and(|link| link.has_backlog() && !link.is_drained());
-
-        let mut links = self.links.iter().filter(|&&at| peers.link(at).is_some());
-        let frames_wait = links.any(|&at| peers.get(at).has_frames() && peers.get(at).room() > 0);
-        if std::mem::replace(&mut trial.is_yielding, frames_wait) && !frames_wait {
-            peers.wake_empty(trial.link);
+        if let Some(trial) = &mut self.trial {
+            trial.review(peers, &self.links);
         }
     }
 
@@ -429,10 +374,10 @@ impl LineMeter {
         self.links.iter().filter(|&&at| is_held_up(at)).count()
     }
 
-    /// On a slow line, QUIC queues hardly more than the two packets that the target allows for. They
-    /// therefore count while padding waits in its transport.
+    /// On a slow line, QUIC queues hardly more than the two packets that the target allows for.
+    /// They therefore count while padding waits in its transport.
     fn is_congested(&self, now: Time) -> bool {
-        if self.trial.is_some_and(|trial| trial.has_backlog) {
+        if self.trial.is_some_and(Trial::has_backlog) {
             self.queueing > pace::TARGET
         } else {
             self.queueing > pace::target(self.estimator.packet_rate(now))

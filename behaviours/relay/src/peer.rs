@@ -1,6 +1,7 @@
 //! Per-neighbour state: send queues and the hop sequence in each direction.
 
 pub(crate) mod line_link;
+mod link_window;
 mod losses;
 pub(crate) mod queueing;
 mod receiver;

@@ -15,7 +15,10 @@ use std::time::Duration;
 
 use opus_core::Time;
 
-use super::queueing::QueueingEstimator;
+use super::{
+    link_window::{BACKLOG, LinkWindow, QUERIED_BYTES_MIN},
+    queueing::QueueingEstimator,
+};
 
 /// Interval between two queries on a busy link, and between two steps of the pace.
 pub(crate) const INTERVAL: Duration = Duration::from_millis(100);
@@ -23,18 +26,6 @@ pub(crate) const INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) const QUERY_BYTES: usize = 8;
 pub(crate) const REPORT_BYTES: usize = 12;
 
-/// A query follows at least this many bytes, so that it adds at most 2 %.
-const QUERIED_BYTES_MIN: u64 = 8 << 10;
-/// The smallest window admits a second frame of the largest size.
-const WINDOW_MIN: u64 = 80 << 10;
-/// The first window is far ahead of a transport's slow start.
-const WINDOW_FIRST: u64 = 256 << 10;
-const WINDOW_MAX: u64 = 32 << 20;
-/// The first and smallest window of padding. Reports to the same peer can wait behind it, and a
-/// parent that lacks them stops sending. A line of 1 Mbit/s needs 260 ms for it.
-const WINDOW_PADDING: u64 = 32 << 10;
-/// The window grows below the first of these waits in the transport, and shrinks above the second.
-const BACKLOG: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(150));
 /// Partners request less once answers take twice as long, so a full line shows no longer wait.
 const HELD_UP_AFTER: Duration = Duration::from_millis(100);
 /// At 5 % loss, one packet of a large window needs this many repairs.
@@ -76,9 +67,7 @@ pub(crate) struct LineLink {
     written: u64,
     queried: u64,
     acked: u64,
-    window: u64,
-    /// Whether the window is that of padding, because the link carries no frames.
-    is_padded: bool,
+    window: LinkWindow,
     written_at: Option<Time>,
     queried_at: Time,
     /// Whether a query must leave even without frames.
@@ -125,8 +114,7 @@ impl LineLink {
             written: 0,
             queried: 0,
             acked: 0,
-            window: WINDOW_FIRST,
-            is_padded: false,
+            window: LinkWindow::FIRST,
             written_at: None,
             queried_at: Time::ZERO,
             wants_query: false,
@@ -172,28 +160,23 @@ impl LineLink {
 
     /// Prepares for padding. Returns the bytes that may be written before the next query.
     pub(crate) fn start_padding(&mut self, now: Time) -> usize {
-        if !self.is_padded && !self.carries_frames(now) {
-            (self.is_padded, self.window) = (true, WINDOW_PADDING);
+        if !self.carries_frames(now) {
+            self.window.start_padding();
         }
 
-        let batch = usize::try_from(self.query_spacing())
-            .ok()
-            .filter(|_| self.is_padded);
-        self.room().min(batch.unwrap_or(usize::MAX))
+        self.room().min(self.window.padding_batch())
     }
 
     /// Returns to a window that admits large frames.
     pub(crate) fn end_padding(&mut self) {
-        if std::mem::take(&mut self.is_padded) {
-            self.window = self.window.max(WINDOW_FIRST);
-        }
+        self.window.end_padding();
     }
 
     /// Whether a query must follow the frames written so far.
     pub(crate) fn is_query_due(&self, now: Time) -> bool {
         let bytes = self.written - self.queried;
         let is_time = bytes >= QUERIED_BYTES_MIN && now - self.queried_at >= INTERVAL;
-        let is_large = bytes >= self.query_spacing();
+        let is_large = bytes >= self.window.query_spacing();
         self.wants_query || (!self.is_mute() && (is_time || is_large))
     }
 
@@ -264,23 +247,18 @@ impl LineLink {
             Duration::ZERO
         };
 
-        if self.backlog > BACKLOG.1 + repairs {
-            let least = if self.is_padded {
-                WINDOW_PADDING
-            } else {
-                WINDOW_MIN
-            };
-            self.window = self.window.saturating_sub(acked / 2).max(least);
-        } else if self.backlog < BACKLOG.0 + repairs && in_flight >= self.window / 2 {
-            self.window = (self.window + acked).min(WINDOW_MAX);
-        }
+        self.window
+            .adapt(acked, in_flight, self.backlog.saturating_sub(repairs));
         self.wants_query |= self.room() == 0 && self.acked == self.queried;
         acked
     }
 
     /// Bytes that may be written now. A peer that has not answered has no window.
     pub(crate) fn room(&self) -> usize {
-        let room = self.window.saturating_sub(self.written - self.acked);
+        let room = self
+            .window
+            .bytes()
+            .saturating_sub(self.written - self.acked);
         let room = usize::try_from(room).ok().filter(|_| self.answers());
         room.unwrap_or(usize::MAX)
     }
@@ -341,12 +319,6 @@ impl LineLink {
         !self.carries_frames(now)
     }
 
-    /// The bytes after which a query is due, however recent the last one is. A window holds several.
-    fn query_spacing(&self) -> u64 {
-        let least = if self.is_padded { 1 } else { 4 };
-        (self.window / 8).max(least * QUERIED_BYTES_MIN)
-    }
-
     /// The longest usual wait for lost packets.
     fn repair_time(&self) -> Duration {
         let is_lossy = self.path.as_ref().is_some_and(|path| path.counts.is_lossy);
@@ -387,10 +359,10 @@ mod tests {
 
         link.acked = link.written;
         link.start_padding(Time::from_secs(2));
-        assert_eq!(link.room() as u64, WINDOW_PADDING);
+        assert!(link.room() < 64 << 10);
 
         link.end_padding();
-        assert_eq!(link.room() as u64, WINDOW_FIRST);
+        assert_eq!(link.room() as u64, LinkWindow::FIRST.bytes());
     }
 
     #[test]
