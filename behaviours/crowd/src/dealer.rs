@@ -398,7 +398,7 @@ impl Dealer {
         }
 
         let is_useful = if deal.is_owed {
-            now.since(deal.at) < 2 * bulk.hidden()
+            now.since(deal.at) < bulk.hidden() * 3 / 2
         } else {
             bulk.is_file() || (deal.repeats < REPEATS_MAX && self.hidden.contains_key(&number))
         };
@@ -409,7 +409,7 @@ impl Dealer {
         let is_line_up = self.echoed_at > Some(deal.at);
         let spare = if is_line_up { 0 } else { OUTAGE_SPARE };
         if !bulk.is_file() && !self.ration.spend(bytes, spare) {
-            // No member has this piece, so the next earnings go to it and not to their requests.
+            // No member has this piece, so it comes before their requests once the ration refills.
             if is_line_up {
                 deal.is_owed = true;
                 self.watched.insert(number, deal);

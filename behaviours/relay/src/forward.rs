@@ -239,13 +239,10 @@ impl Forward {
         // Among the owner's frames, padding would escape the pace.
         if out.len() == start {
             self.write_padding(now, at, out, budget);
-        } else {
-            self.end_padding(at);
         }
         self.finish_batch(now, at, out.len() - start, out);
         self.report_losses(now, at);
-        let state = self.peers.get(at);
-        let more = state.has_work() || (self.line.pads(at) && state.room() > 0);
+        let more = self.peers.get(at).has_work() || self.padding_room(at) > 0;
         if !more {
             self.peers.drained(at);
         }

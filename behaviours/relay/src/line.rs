@@ -37,12 +37,15 @@ const WITNESSES: usize = 2;
 const CALM_INTERVAL: Duration = Duration::from_secs(2);
 /// The measurement ends after this time without traffic. It outlasts the pause between two bursts.
 const IDLE_AFTER: Duration = Duration::from_secs(3);
-/// A starved child leaves at most this long after the backlog that has starved it.
+/// A backlog explains a child that leaves as starved within this time.
 pub const BACKLOG_MEMORY: Duration = Duration::from_secs(3);
 /// Traffic other than frames that starts a measurement, bytes per second.
 const OTHER_RATE_MIN: u64 = 32_000;
 /// A queue that jitter does not explain, and that even a short buffer holds.
 const QUEUE_EVIDENT: Duration = Duration::from_millis(15);
+/// The highest target while padding waits in its transport. On a line of 1 Mbit/s, QUIC queues no
+/// more than the two packets that the usual target allows for.
+const QUEUE_PADDED: Duration = Duration::from_millis(10);
 /// The rate that is presumed of a line that has never been full, bytes per second: 12 Mbit/s.
 const RATE_PRESUMED: u64 = 1_500_000;
 
@@ -181,6 +184,9 @@ impl LineMeter {
         let chosen = neighbours.min_by_key(|(_, _, link)| link.carries_frames(now));
         if let Some((at, ..)) = chosen {
             self.trial = Some(Trial::new(now, at, &self.estimator));
+            if let Some(link) = peers.link_mut(at) {
+                link.start_padding(self.estimate().bytes_per_s);
+            }
             self.on_busy(now);
             peers.wake_empty(at);
         }
@@ -226,7 +232,7 @@ impl LineMeter {
         let Some(link) = peers.link_mut(at) else {
             return;
         };
-        let was_blocked = link.room() == 0;
+        let was_blocked = link.room() == 0 || (self.pads(at) && link.padding_room() == 0);
         let is_first = !link.answers();
         link.has_base |= !self.is_suspect;
         let mut acked = link.on_report(now, report, self.queueing, is_ordered);
@@ -374,13 +380,12 @@ impl LineMeter {
         self.links.iter().filter(|&&at| is_held_up(at)).count()
     }
 
-    /// On a slow line, QUIC queues hardly more than the two packets that the target allows for.
-    /// They therefore count while padding waits in its transport.
     fn is_congested(&self, now: Time) -> bool {
+        let target = pace::target(self.estimator.packet_rate(now));
         if self.trial.is_some_and(Trial::has_backlog) {
-            self.queueing > pace::TARGET
+            self.queueing > target.min(QUEUE_PADDED)
         } else {
-            self.queueing > pace::target(self.estimator.packet_rate(now))
+            self.queueing > target
         }
     }
 

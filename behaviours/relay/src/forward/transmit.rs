@@ -218,7 +218,6 @@ impl Forward {
 
         // On the first substream, a query would overtake these frames.
         if written > 0 {
-            self.end_padding(at);
             self.finish_batch(now, at, written, &mut out);
             batches.extend(ParallelBatch::of_control(&mut out));
         }
@@ -404,23 +403,23 @@ impl Forward {
         out: &mut BytesMut,
         budget: usize,
     ) {
-        let Some(link) = self.peers.link_mut(at).filter(|_| self.line.pads(at)) else {
-            return;
-        };
-
-        let budget = budget.min(out.len() + link.start_padding(now));
+        let start = out.len();
+        let budget = budget.min(start + self.padding_room(at));
         while self.line.pads(at) && out.len() < budget {
             self.write_line_header(now, at, LineLink::PADDING, PADDING_BYTES, out);
             out.resize(out.len() + PADDING_BYTES, 0);
             self.line.on_padded(now, PADDING_BYTES);
         }
+
+        if let Some(link) = self.peers.link_mut(at).filter(|_| out.len() > start) {
+            link.on_padding(out.len() - start);
+        }
     }
 
-    /// Gives the link to `at` a window for frames again, if it has carried padding.
-    pub(super) fn end_padding(&mut self, at: PeerIndex) {
-        if let Some(link) = self.peers.link_mut(at) {
-            link.end_padding();
-        }
+    /// Bytes of padding that the next batch for `at` may hold.
+    pub(super) fn padding_room(&self, at: PeerIndex) -> usize {
+        let link = self.peers.link(at).filter(|_| self.line.pads(at));
+        link.map_or(0, LineLink::padding_room)
     }
 
     /// Counts `bytes` of frames for `at`, and appends a query to `out` if one is due.

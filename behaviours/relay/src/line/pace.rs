@@ -13,7 +13,7 @@ use crate::peer::line_link::INTERVAL;
 
 /// The standing queue that counts as congestion, beyond two packets. LEDBAT's 100 ms would starve
 /// an upload with BBR, which keeps only a few milliseconds queued.
-pub(super) const TARGET: Duration = Duration::from_millis(4);
+const TARGET: Duration = Duration::from_millis(4);
 const TWO_PACKETS_BYTES: u64 = 3_000;
 /// The lowest pace, bytes per second. It keeps the reports flowing that show the end of a queue.
 const RATE_MIN: u64 = 12_000;

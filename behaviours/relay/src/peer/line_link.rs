@@ -16,7 +16,7 @@ use std::time::Duration;
 use opus_core::Time;
 
 use super::{
-    link_window::{BACKLOG, LinkWindow, QUERIED_BYTES_MIN},
+    link_window::{BACKLOG, LinkWindow},
     queueing::QueueingEstimator,
 };
 
@@ -26,6 +26,8 @@ pub(crate) const INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) const QUERY_BYTES: usize = 8;
 pub(crate) const REPORT_BYTES: usize = 12;
 
+/// A query follows at least this many bytes, so that it adds at most 2 %.
+const QUERIED_BYTES_MIN: u64 = 8 << 10;
 /// Partners request less once answers take twice as long, so a full line shows no longer wait.
 const HELD_UP_AFTER: Duration = Duration::from_millis(100);
 /// At 5 % loss, one packet of a large window needs this many repairs.
@@ -67,7 +69,7 @@ pub(crate) struct LineLink {
     written: u64,
     queried: u64,
     acked: u64,
-    window: LinkWindow,
+    windows: Windows,
     written_at: Option<Time>,
     queried_at: Time,
     /// Whether a query must leave even without frames.
@@ -85,6 +87,13 @@ pub(crate) struct LineLink {
     reported: Option<(Duration, Time)>,
     /// Whether a report has arrived while the line had no queue, so that the least delay has none.
     pub(crate) has_base: bool,
+}
+
+/// All bytes in flight count against both.
+#[derive(Debug)]
+struct Windows {
+    frames: LinkWindow,
+    padding: LinkWindow,
 }
 
 /// The counts of the transport, and how far the estimate has used them.
@@ -114,7 +123,10 @@ impl LineLink {
             written: 0,
             queried: 0,
             acked: 0,
-            window: LinkWindow::FIRST,
+            windows: Windows {
+                frames: LinkWindow::FRAMES,
+                padding: LinkWindow::padding(0),
+            },
             written_at: None,
             queried_at: Time::ZERO,
             wants_query: false,
@@ -158,25 +170,35 @@ impl LineLink {
         wire
     }
 
-    /// Prepares for padding. Returns the bytes that may be written before the next query.
-    pub(crate) fn start_padding(&mut self, now: Time) -> usize {
-        if !self.carries_frames(now) {
-            self.window.start_padding();
-        }
-
-        self.room().min(self.window.padding_batch())
+    /// Prepares for a trial of a line that has carried `bytes_per_s`, but may have shrunk.
+    pub(crate) fn start_padding(&mut self, bytes_per_s: u64) {
+        let round_trip_us = u64::try_from(self.round_trip().as_micros()).expect("at most a second");
+        let in_flight = bytes_per_s.saturating_mul(round_trip_us) / 1_000_000;
+        self.windows.padding = LinkWindow::padding(2 * in_flight);
     }
 
-    /// Returns to a window that admits large frames.
-    pub(crate) fn end_padding(&mut self) {
-        self.window.end_padding();
+    /// Bytes of padding that the next batch may hold. A query can only follow a whole batch.
+    pub(crate) fn padding_room(&self) -> usize {
+        let batch = usize::try_from(self.padding_spacing()).unwrap_or(usize::MAX);
+        let room = self.windows.padding.room(self.written - self.acked);
+        room.min(batch).min(self.room())
+    }
+
+    /// Asks for a query if one is due after `bytes` of padding, which are yet to be recorded.
+    pub(crate) fn on_padding(&mut self, bytes: usize) {
+        self.wants_query |= self.written - self.queried + bytes as u64 >= self.padding_spacing();
     }
 
     /// Whether a query must follow the frames written so far.
     pub(crate) fn is_query_due(&self, now: Time) -> bool {
         let bytes = self.written - self.queried;
         let is_time = bytes >= QUERIED_BYTES_MIN && now - self.queried_at >= INTERVAL;
-        let is_large = bytes >= self.window.query_spacing();
+        let is_large = bytes
+            >= self
+                .windows
+                .frames
+                .query_spacing()
+                .max(4 * QUERIED_BYTES_MIN);
         self.wants_query || (!self.is_mute() && (is_time || is_large))
     }
 
@@ -247,20 +269,20 @@ impl LineLink {
             Duration::ZERO
         };
 
-        self.window
-            .adapt(acked, in_flight, self.backlog.saturating_sub(repairs));
+        let backlog = self.backlog.saturating_sub(repairs);
+        self.windows.frames.adapt(acked, in_flight, backlog);
+        self.windows.padding.adapt(acked, in_flight, backlog);
         self.wants_query |= self.room() == 0 && self.acked == self.queried;
         acked
     }
 
     /// Bytes that may be written now. A peer that has not answered has no window.
     pub(crate) fn room(&self) -> usize {
-        let room = self
-            .window
-            .bytes()
-            .saturating_sub(self.written - self.acked);
-        let room = usize::try_from(room).ok().filter(|_| self.answers());
-        room.unwrap_or(usize::MAX)
+        if self.answers() {
+            self.windows.frames.room(self.written - self.acked)
+        } else {
+            usize::MAX
+        }
     }
 
     /// The queueing delay on the way to the peer, if a recent report states it.
@@ -319,6 +341,10 @@ impl LineLink {
         !self.carries_frames(now)
     }
 
+    fn padding_spacing(&self) -> u64 {
+        self.windows.padding.query_spacing().max(QUERIED_BYTES_MIN)
+    }
+
     /// The longest usual wait for lost packets.
     fn repair_time(&self) -> Duration {
         let is_lossy = self.path.as_ref().is_some_and(|path| path.counts.is_lossy);
@@ -351,18 +377,12 @@ mod tests {
     }
 
     #[test]
-    fn padding_narrows_only_the_window_of_a_link_without_frames() {
+    fn padding_waits_for_bytes_that_leave_room_for_frames() {
         let mut link = link_with_piece();
-        let room = link.room();
-        link.start_padding(Time::ZERO);
-        assert_eq!(link.room(), room);
+        assert!(link.room() > 0 && link.padding_room() == 0);
 
         link.acked = link.written;
-        link.start_padding(Time::from_secs(2));
-        assert!(link.room() < 64 << 10);
-
-        link.end_padding();
-        assert_eq!(link.room() as u64, LinkWindow::FIRST.bytes());
+        assert_eq!(link.padding_room() as u64, QUERIED_BYTES_MIN);
     }
 
     #[test]

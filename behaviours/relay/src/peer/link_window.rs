@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-/// A query follows at least this many bytes, so that it adds at most 2 %.
-pub(super) const QUERIED_BYTES_MIN: u64 = 8 << 10;
 /// The smallest window admits a second frame of the largest size.
 const WINDOW_MIN: u64 = 80 << 10;
 /// The first window is far ahead of a transport's slow start.
 const WINDOW_FIRST: u64 = 256 << 10;
 const WINDOW_MAX: u64 = 32 << 20;
-/// The first and smallest window of padding. Reports to the same peer can wait behind it, and a
+/// The smallest window of padding. Reports to the same peer can wait behind it, and a
 /// parent that lacks them stops sending. A line of 1 Mbit/s needs 260 ms for it.
 const WINDOW_PADDING: u64 = 32 << 10;
 /// The window grows below the first of these waits in the transport, and shrinks above the second.
@@ -20,56 +18,40 @@ pub(super) const BACKLOG: (Duration, Duration) =
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LinkWindow {
     bytes: u64,
-    /// Whether the link carries padding instead of frames.
-    is_padded: bool,
+    bytes_min: u64,
 }
 
 impl LinkWindow {
-    pub(super) const FIRST: Self = Self {
+    pub(super) const FRAMES: Self = Self {
         bytes: WINDOW_FIRST,
-        is_padded: false,
+        bytes_min: WINDOW_MIN,
     };
 
-    pub(super) const fn bytes(self) -> u64 {
-        self.bytes
+    /// A window for padding, which starts with `bytes` if the path needs more than the least.
+    pub(super) fn padding(bytes: u64) -> Self {
+        Self {
+            bytes: bytes.clamp(WINDOW_PADDING, WINDOW_MAX),
+            bytes_min: WINDOW_PADDING,
+        }
+    }
+
+    /// The bytes that may follow those `in_flight`.
+    pub(super) fn room(self, in_flight: u64) -> usize {
+        usize::try_from(self.bytes.saturating_sub(in_flight)).unwrap_or(usize::MAX)
     }
 
     /// Adapts to a report of `acked` of the bytes `in_flight`, which waited for `backlog`.
     pub(super) fn adapt(&mut self, acked: u64, in_flight: u64, backlog: Duration) {
         if backlog > BACKLOG.1 {
-            let least = if self.is_padded {
-                WINDOW_PADDING
-            } else {
-                WINDOW_MIN
-            };
-            self.bytes = self.bytes.saturating_sub(acked / 2).max(least);
+            self.bytes = self.bytes.saturating_sub(acked / 2).max(self.bytes_min);
         } else if backlog < BACKLOG.0 && in_flight >= self.bytes / 2 {
             self.bytes = (self.bytes + acked).min(WINDOW_MAX);
         }
     }
 
-    pub(super) const fn start_padding(&mut self) {
-        if !self.is_padded {
-            (self.is_padded, self.bytes) = (true, WINDOW_PADDING);
-        }
-    }
-
-    pub(super) fn end_padding(&mut self) {
-        if std::mem::take(&mut self.is_padded) {
-            self.bytes = self.bytes.max(WINDOW_FIRST);
-        }
-    }
-
-    /// The bytes after which a query is due at once, so that each window holds several.
-    pub(super) fn query_spacing(self) -> u64 {
-        let least = if self.is_padded { 1 } else { 4 };
-        (self.bytes / 8).max(least * QUERIED_BYTES_MIN)
-    }
-
-    /// The padding that one batch may hold. A query can only follow a whole batch.
-    pub(super) fn padding_batch(self) -> usize {
-        let batch = usize::try_from(self.query_spacing()).ok();
-        batch.filter(|_| self.is_padded).unwrap_or(usize::MAX)
+    /// The bytes after which a query is due at once, so that the window holds several.
+    pub(super) const fn query_spacing(self) -> u64 {
+        self.bytes / 8
     }
 }
 
@@ -79,16 +61,15 @@ mod tests {
 
     #[test]
     fn long_backlog_leaves_frames_a_larger_window_than_padding() {
-        for (is_padded, least) in [(false, WINDOW_MIN), (true, WINDOW_PADDING)] {
-            let mut window = LinkWindow::FIRST;
-            if is_padded {
-                window.start_padding();
-            }
+        for (mut window, least) in [
+            (LinkWindow::FRAMES, 80 << 10),
+            (LinkWindow::padding(0), 32 << 10),
+        ] {
             window.adapt(WINDOW_FIRST, WINDOW_FIRST, Duration::ZERO);
-            assert!(window.bytes() > WINDOW_FIRST);
+            assert!(window.room(WINDOW_FIRST) > 0);
 
             window.adapt(WINDOW_MAX, WINDOW_MAX, Duration::from_secs(1));
-            assert_eq!(window.bytes(), least);
+            assert_eq!(window.room(0), least);
         }
     }
 }

@@ -335,19 +335,22 @@ fn first_trial_measures_a_slow_line_and_ends_early_on_a_fast_one() {
 
 #[test]
 fn padding_delays_reports_to_the_neighbour_only_briefly() {
-    let mut bed = Bed::new(1.0, 0.0, 1, 2);
-    bed.is_lent = true;
-    bed.source.command(bed.now, Command::Line(LineCommand::Try));
+    // Two small frames a second share the link in the second case.
+    for stream_mbit in [0.0, 0.064] {
+        let mut bed = Bed::new(1.0, stream_mbit, 1, 2);
+        bed.is_lent = true;
+        bed.source.command(bed.now, Command::Line(LineCommand::Try));
 
-    let mut waiting_max = 0;
-    for _ in 0..8_000 {
-        bed.step();
-        waiting_max = waiting_max.max(bed.peers[0].transport.len());
+        let mut waiting_max = 0;
+        for _ in 0..8_000 {
+            bed.step();
+            waiting_max = waiting_max.max(bed.peers[0].transport.len());
+        }
+
+        let wait_ms = waiting_max as f64 / bytes_per_step(bed.line_mbit);
+        assert!(wait_ms < 400.0, "{stream_mbit}: {wait_ms} ms");
+        bed.assert_measured();
     }
-
-    let wait_ms = waiting_max as f64 / bytes_per_step(bed.line_mbit);
-    assert!(wait_ms < 400.0, "{wait_ms} ms");
-    bed.assert_measured();
 }
 
 #[test]
@@ -366,6 +369,9 @@ fn trial_with_a_slow_neighbour_says_nothing_about_the_line() {
     let mut bed = Bed::new(20.0, 0.0, 1, 20);
     bed.is_lent = true;
     bed.peers[0].mbit = 1.0;
+
+    // All witnesses are 7 ms late, as they may be over Wi-Fi.
+    bed.owner.0 = 12;
     bed.source.command(bed.now, Command::Line(LineCommand::Try));
     bed.run(15);
 

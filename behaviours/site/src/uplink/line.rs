@@ -31,8 +31,8 @@ pub(super) struct LineWatch {
     trials: u32,
     /// The child that last left as starved.
     starved: Option<(NodeId, Time)>,
-    /// Whether a child has left as starved since the last trial.
-    is_suspect: bool,
+    /// When the first child left as starved since the last trial.
+    suspect_since: Option<Time>,
     /// Whether a child left as starved before the last trial. Its stale frames may have filled the
     /// line throughout, so a second trial follows.
     must_repeat: bool,
@@ -67,17 +67,15 @@ impl LineWatch {
     /// Clears the line of suspicion if it has had no backlog. The child then starved because this
     /// node did, and a trial would only burden a neighbour.
     pub(super) fn review_suspicion(&mut self, now: Time, backlog_at: Option<Time>) {
-        if let Some((_, left_at)) = self.starved
-            && now >= left_at + SUSPECT_DELAY
-        {
-            self.is_suspect &= backlog_at.is_some_and(|at| at + BACKLOG_MEMORY >= left_at);
-        }
+        self.suspect_since.take_if(|&mut since| {
+            now >= since + SUSPECT_DELAY && backlog_at.is_none_or(|at| at + BACKLOG_MEMORY < since)
+        });
     }
 
     /// The command for a trial, if one is due. `wants_more`: a tree needs more than the estimate.
     pub(super) fn poll_trial(&mut self, now: Time, wants_more: bool) -> Option<LineCommand> {
         let pause = (TRIAL_PAUSE.0 * (1 << self.trials.min(8))).min(TRIAL_PAUSE.1);
-        let is_suspect = self.is_suspect
+        let is_suspect = self.suspect_since.is_some()
             && self
                 .starved
                 .is_some_and(|(_, at)| now >= at + SUSPECT_DELAY)
@@ -95,14 +93,14 @@ impl LineWatch {
         }
         self.tried_at = Some(now);
         self.trials += 1;
-        self.must_repeat = std::mem::take(&mut self.is_suspect);
+        self.must_repeat = self.suspect_since.take().is_some();
         Some(LineCommand::Try)
     }
 
     /// Records that `child` has left as starved. Returns the command, unless a recent measurement
     /// explains it.
     pub(super) fn on_starved(&mut self, now: Time, child: NodeId) -> Option<LineCommand> {
-        self.is_suspect = true;
+        self.suspect_since.get_or_insert(now);
         let before = self.starved.replace((child, now));
         let is_shared =
             before.is_some_and(|(other, at)| other != child && now.since(at) <= STARVED_WITHIN);
@@ -222,6 +220,16 @@ mod tests {
 
             assert_eq!(watch.poll_trial(now, false).is_some(), is_tried);
         }
+    }
+
+    #[test]
+    fn later_child_does_not_clear_a_suspicion() {
+        let (mut watch, now) = (watch(MODEST, false), Time::from_secs(22));
+        watch.on_starved(Time::from_secs(10), NodeId::from_index(1));
+        watch.on_starved(Time::from_secs(20), NodeId::from_index(2));
+        watch.review_suspicion(now, Some(Time::from_secs(9)));
+
+        assert!(watch.poll_trial(now, false).is_some());
     }
 
     #[test]
