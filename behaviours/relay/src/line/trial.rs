@@ -70,9 +70,18 @@ impl Trial {
         let has_padded = self.padded_since.is_some_and(|at| at + TRIAL_TIME <= now);
 
         has_result
-            || (has_padded && !estimator.is_unsettled(self.since))
+            || (has_padded && !self.needs_more_samples(now, estimator))
             || self.since + TRIAL_TIME_MAX <= now
             || peers.link(self.link).is_none()
+    }
+
+    /// Whether the padding has met a queue at a rate that is still unknown. Near a measured rate,
+    /// further samples would only confirm it.
+    fn needs_more_samples(&self, now: Time, estimator: &Estimator) -> bool {
+        let estimate = estimator.estimate();
+        let is_near = estimator.recent_rate(now) >= estimate.bytes_per_s / 4 * 3;
+
+        estimator.is_unsettled(self.since) && !(self.enough.is_none() && is_near)
     }
 
     /// Notes the backlog of the padding, and pauses it while frames wait for one of the `links`.
@@ -84,6 +93,42 @@ impl Trial {
         let frames_wait = links.any(|&at| peers.get(at).has_frames() && peers.get(at).room() > 0);
         if std::mem::replace(&mut self.is_yielding, frames_wait) && !frames_wait {
             peers.wake_empty(self.link);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::line::estimate::{LineEstimate, Observation};
+
+    #[test]
+    fn queue_prolongs_a_trial_unless_the_line_carries_its_measured_rate() {
+        let cases = [
+            (true, 900_000, false),
+            (true, 500_000, true),
+            (false, 900_000, true),
+        ];
+        for (is_measured, carried, is_prolonged) in cases {
+            let stored = LineEstimate::stored(1_000_000, is_measured, Duration::ZERO);
+            let mut estimator = Estimator::restored(stored);
+            let (trial, now) = (Trial::new(Time::ZERO, 0, &estimator), Time::from_secs(1));
+
+            let seen = Observation {
+                acked: carried,
+                links: 0,
+                waiting: 0,
+                has_backlog: false,
+                is_congested: false,
+                is_limited: false,
+                other_rate: 0,
+                pace: None,
+            };
+            estimator.on_written(Time::ZERO);
+            estimator.on_acked(now, seen, None);
+            estimator.on_cut(now);
+
+            assert_eq!(trial.needs_more_samples(now, &estimator), is_prolonged);
         }
     }
 }
