@@ -427,7 +427,9 @@ impl Estimator {
                 self.confirmed_until = now + CONFIRMED_FOR;
             }
         } else if rate > self.estimate.bytes_per_s {
-            let is_near = rate <= self.measured_rate + self.measured_rate / 4;
+            // On a slow line, one burst that the modem lets pass is a quarter of a sample or more.
+            let margin = (self.measured_rate / 4).max(FRAME_BYTES);
+            let is_near = rate <= self.measured_rate + margin;
             self.estimate = LineEstimate {
                 bytes_per_s: rate,
                 is_measured: self.estimate.is_measured && is_near,
@@ -535,6 +537,17 @@ mod tests {
 
         estimator.on_acked(Time::from_secs(4), calm(600_000), None);
         assert!(!estimator.estimate().is_measured);
+    }
+
+    #[test]
+    fn burst_leaves_a_slow_line_measured() {
+        for (rate, is_measured) in [(147_000, true), (200_000, false)] {
+            let stored = LineEstimate::stored(110_000, true, Duration::ZERO);
+            let mut estimator = Estimator::restored(stored);
+            estimator.conclude(Time::ZERO, rate, Evidence::LowerBound);
+
+            assert_eq!(estimator.estimate().is_measured, is_measured);
+        }
     }
 
     #[test]
