@@ -56,8 +56,8 @@ pub enum LineCommand {
     Restore(LineEstimate),
     /// Tries a higher rate for a few seconds, with padding for a neighbour as work for others.
     Try,
-    /// Takes the rate that the line has carried lately for all that it can carry, if the node's own
-    /// measurements agree with a child that has left as starved.
+    /// Treats the latest rate as the line's maximum, if the node's own measurements agree with a
+    /// child that has left as starved.
     Doubt {
         /// Whether another child has left too. A recent backlog then suffices.
         is_shared: bool,

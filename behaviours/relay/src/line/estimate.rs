@@ -235,7 +235,7 @@ impl Estimator {
             let running = overdue.map_or(u64::MAX, |time| rate(self.sample.bytes, time));
             self.measure(now, self.latest.min(running));
 
-            // For the same reason, the running sample is too low. A higher one only corrects it.
+            // Late reports make the running sample too low, so a rise to `latest` stays measured.
             self.measured_rate = self.latest;
         }
     }
