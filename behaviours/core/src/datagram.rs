@@ -13,7 +13,7 @@
 //!
 //! | bytes | |
 //! |---|---|
-//! | 1 | version: 1, which implies a message of `/opus/probe/1` |
+//! | 1 | the number of the wire; the message is one of the probe |
 //! | 32 | the sender |
 //! | 1 | length of the message |
 //! | 50 | the message, then zeros |
@@ -27,7 +27,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::{Bucket, NodeId, Time};
+use crate::{Bucket, NodeId, Time, wire};
 
 /// Bytes of every datagram, without the headers of UDP and IP.
 pub const BYTES: usize = BODY + BODY_BYTES + SEAL_BYTES;
@@ -49,7 +49,6 @@ const READ: (u32, u32) = (32, 64);
 /// the rate costs less than 2 % of a core.
 const DERIVATIONS: (u32, u32) = (200, 400);
 
-const VERSION: u8 = 1;
 const SENDER: usize = 1;
 const LENGTH: usize = SENDER + 32;
 const BODY: usize = LENGTH + 1;
@@ -110,7 +109,7 @@ impl<A: Copy> Sealer<A> {
             key
         };
         let mut datagram = [0; BYTES];
-        datagram[0] = VERSION;
+        datagram[0] = wire::NUMBER;
         datagram[SENDER..LENGTH].copy_from_slice(&self.me.0);
         datagram[LENGTH] = length;
         datagram[BODY..][..message.len()].copy_from_slice(message);
@@ -139,7 +138,7 @@ impl<A: Copy> Sealer<A> {
         let (sealed, seal) = datagram.split_at(BYTES - SEAL_BYTES);
         let sender = NodeId(sealed[SENDER..LENGTH].try_into().ok()?);
         let message = sealed[BODY..].get(..usize::from(sealed[LENGTH]))?;
-        if sealed[0] != VERSION || sender == self.me {
+        if sealed[0] != wire::NUMBER || sender == self.me {
             return None;
         }
         let known = self.pairs.get(&sender).map(|pair| pair.key);

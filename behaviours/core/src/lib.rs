@@ -34,6 +34,7 @@ pub mod testing;
 pub mod time;
 pub mod timers;
 pub mod units;
+pub mod wire;
 
 pub use crate::{
     bounded::{BoundedMap, BoundedQueue},

@@ -21,7 +21,7 @@ use crate::{
 
 /// A protocol state machine. See the module documentation for the contract.
 pub trait Machine {
-    /// The libp2p protocol name, `/opus/<name>/<major>`.
+    /// The libp2p protocol name, from [`crate::protocol!`].
     const PROTOCOL: &'static str;
     /// A request from the local node.
     type Command: Debug + Send + 'static;

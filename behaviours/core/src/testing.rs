@@ -6,11 +6,13 @@
 mod capture;
 pub mod contract;
 mod draw;
+mod golden;
 mod net;
 mod solo;
 
 pub use self::{
     draw::{Draw, Drawn},
+    golden::Golden,
     net::{LinkFault, Net, Wake},
     solo::{Drained, drain, feed, fire_until, messages},
 };

@@ -1,4 +1,4 @@
-//! `/opus/fetch/1`: nodes fetch an item by its digest from any peer that has it.
+//! The protocol `module`: nodes fetch an item by its digest from any peer that has it.
 //!
 //! The first two releases need it, since they have no other version. All releases use it for the
 //! modules of `docs/reference/modules.md`. The entry point is [`Fetch`].

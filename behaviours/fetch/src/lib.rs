@@ -1,4 +1,4 @@
-//! `/opus/fetch/2`: spreads the content of hosted applications, and replaces lost copies.
+//! The protocol `fetch`: spreads the content of hosted applications, and replaces lost copies.
 //!
 //! Each node that holds an application is a replica of its service, so one of them is the root.
 //! Willing nodes learn of spec and root as all nodes do, and report to the root. It chooses as

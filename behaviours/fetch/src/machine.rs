@@ -95,7 +95,7 @@ impl Spread {
 }
 
 impl Machine for Spread {
-    const PROTOCOL: &'static str = "/opus/fetch/2";
+    const PROTOCOL: &'static str = opus_core::protocol!("fetch");
     type Command = Command;
     type Message = Message;
     type Event = Event;

@@ -1,4 +1,4 @@
-//! Messages of `/opus/fetch/2`, and their limits.
+//! Messages of the protocol `fetch`, and their limits.
 
 use bytes::Bytes;
 use opus_core::{Contact, Limits, Malformed, OverlayId, Wire};

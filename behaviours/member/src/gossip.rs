@@ -1,4 +1,4 @@
-//! `/opus/roster/1`: spreads the roster over direct connections, and calls the roll.
+//! The protocol `roster`: spreads the roster over direct connections, and calls the roll.
 //!
 //! The ends of a new connection compare their rosters, and send each other the buckets that
 //! differ. After that, each passes on what it learns. Nothing is sent while nothing changes, and
@@ -46,7 +46,7 @@ pub enum RosterCommand {
     Call(Duration),
 }
 
-/// The machine of `/opus/roster/1`.
+/// The machine of the protocol `roster`.
 #[derive(Debug)]
 pub struct RosterGossip {
     admission: Arc<dyn SharedAdmission>,
@@ -117,7 +117,7 @@ impl RosterGossip {
 }
 
 impl Machine for RosterGossip {
-    const PROTOCOL: &'static str = "/opus/roster/1";
+    const PROTOCOL: &'static str = opus_core::protocol!("roster");
     type Command = RosterCommand;
     type Message = RosterMessage;
     type Event = Infallible;

@@ -391,7 +391,7 @@ impl Overlay {
 }
 
 impl Machine for Overlay {
-    const PROTOCOL: &'static str = "/opus/overlay/1";
+    const PROTOCOL: &'static str = opus_core::protocol!("overlay");
     type Command = Command;
     type Message = Message;
     type Event = Event;

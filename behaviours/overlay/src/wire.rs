@@ -1,4 +1,4 @@
-//! Messages of `/opus/overlay/1`, and their limits.
+//! Messages of the protocol `overlay`, and their limits.
 //!
 //! All delays are round-trip times (RTTs) in microseconds. Decoding clamps every number and rejects
 //! lists over their limit. A message with all lists full fits into 8 KiB, provided that a path

@@ -394,7 +394,7 @@ impl Probe {
 }
 
 impl Machine for Probe {
-    const PROTOCOL: &'static str = "/opus/probe/1";
+    const PROTOCOL: &'static str = opus_core::protocol!("probe");
     type Command = Command;
     type Message = Message;
     type Event = Event;

@@ -12,7 +12,7 @@
 //! | client of a private service | its permit, on request | the replica's node refuses it |
 //!
 //! Evidence travels in optional fields, which nodes of earlier releases drop. A node then requests
-//! it over `/opus/permit/1` ([`Exchange`]) from the root, or from the node that it concerns.
+//! it over the protocol `permit` ([`Exchange`]) from the root, or from the node that it concerns.
 //!
 //! Earlier releases also follow any root announcement with a higher epoch, and forward no lower
 //! one. A permitted root therefore outranks such a *rival*, unless the rival's epoch is too high to

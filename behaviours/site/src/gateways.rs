@@ -27,7 +27,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// The upload that a gateway offers while its line is unknown, bytes per second: 100 Mbit/s.
 const SPARE_UNKNOWN: u64 = 12_500_000;
 
-/// The message of `/opus/gateway/1`: the sender's state for each name.
+/// The message of the protocol `gateway`: the sender's state for each name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayReport(pub Vec<(String, GatewayState)>);
 

@@ -426,7 +426,7 @@ impl Help {
 }
 
 impl Machine for Help {
-    const PROTOCOL: &'static str = "/opus/help/1";
+    const PROTOCOL: &'static str = opus_core::protocol!("help");
     type Command = Command;
     type Message = Message;
     type Event = Event;

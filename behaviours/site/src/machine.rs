@@ -412,7 +412,7 @@ impl Site {
 }
 
 impl Machine for Site {
-    const PROTOCOL: &'static str = "/opus/site/1";
+    const PROTOCOL: &'static str = opus_core::protocol!("site");
 
     type Command = Command;
     type Message = Message;

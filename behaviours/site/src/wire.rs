@@ -1,4 +1,4 @@
-//! Messages of `/opus/site/1`, their limits and their validation.
+//! Messages of the protocol `site`, their limits and their validation.
 
 use opus_apps::{Permit, SignedApp};
 use opus_core::{Contact, Limits, Malformed, NodeId, OverlayId, Wire};

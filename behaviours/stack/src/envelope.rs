@@ -69,7 +69,7 @@ impl Wire for Message {
 }
 
 impl Envelope for Message {
-    const PROTOCOL: &'static str = "/opus/stack/1";
+    const PROTOCOL: &'static str = opus_core::protocol!("stack");
 
     fn wrap(message: Message) -> Option<Self> {
         Some(message)
@@ -116,7 +116,7 @@ impl Wire for OverlayEnvelope {
 }
 
 impl Envelope for OverlayEnvelope {
-    const PROTOCOL: &'static str = "/opus/peer/1";
+    const PROTOCOL: &'static str = opus_core::protocol!("peer");
 
     #[inline]
     fn wrap(message: Message) -> Option<Self> {
@@ -172,7 +172,7 @@ impl Wire for DicastEnvelope {
 }
 
 impl Envelope for DicastEnvelope {
-    const PROTOCOL: &'static str = "/opus/status/1";
+    const PROTOCOL: &'static str = opus_core::protocol!("status");
 
     fn hierarchy(&self) -> Option<&Self> {
         Some(self)
@@ -234,7 +234,7 @@ impl Wire for MarketEnvelope {
 }
 
 impl Envelope for MarketEnvelope {
-    const PROTOCOL: &'static str = "/opus/trading/1";
+    const PROTOCOL: &'static str = opus_core::protocol!("trading");
 
     fn hierarchy(&self) -> Option<&DicastEnvelope> {
         match self {

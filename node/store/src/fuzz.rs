@@ -1,4 +1,4 @@
-//! The fuzz target for `/opus/state/1` and for the record of a spec. `testnet/fuzz` runs it.
+//! The fuzz target for the protocol `state` and for the record of a spec. `testnet/fuzz` runs it.
 
 use crate::{
     StoreApp,

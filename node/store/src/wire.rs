@@ -1,4 +1,4 @@
-//! The messages of `/opus/state/1`: one CBOR request, and one reply.
+//! The messages of the protocol `state`: one CBOR request, and one reply.
 //!
 //! Frequent variants have short names, and Raft's messages are arrays, because an idle group sends
 //! nothing else.

@@ -20,7 +20,7 @@ use crate::{
 const LOOPBACK_MAX: usize = 4_096;
 
 impl Machine for Dicast {
-    const PROTOCOL: &'static str = "/opus/dicast/1";
+    const PROTOCOL: &'static str = opus_core::protocol!("dicast");
     type Command = Command;
     type Message = Message;
     type Event = Event;

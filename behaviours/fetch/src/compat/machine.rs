@@ -381,7 +381,7 @@ impl Fetch {
 }
 
 impl Machine for Fetch {
-    const PROTOCOL: &'static str = "/opus/fetch/1";
+    const PROTOCOL: &'static str = opus_core::protocol!("module");
     type Command = Command;
     type Message = Message;
     type Event = Event;

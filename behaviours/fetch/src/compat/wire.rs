@@ -1,4 +1,4 @@
-//! Messages of `/opus/fetch/1`, and their limits.
+//! Messages of the protocol `module`, and their limits.
 
 use bytes::Bytes;
 use opus_core::{Limits, Malformed, Wire};

@@ -243,7 +243,7 @@ impl Trader {
 }
 
 impl Machine for Trader {
-    const PROTOCOL: &'static str = "/opus/trader/1";
+    const PROTOCOL: &'static str = opus_core::protocol!("trader");
     type Command = Command;
     type Message = Message;
     type Event = Event;

@@ -285,7 +285,7 @@ impl Market {
 }
 
 impl Machine for Market {
-    const PROTOCOL: &'static str = "/opus/market/1";
+    const PROTOCOL: &'static str = opus_core::protocol!("market");
     type Command = Command;
     type Message = Message;
     type Event = Event;

@@ -1,4 +1,4 @@
-//! The messages of `/opus/roster/1`.
+//! The messages of the protocol `roster`.
 
 use opus_core::{Malformed, Wire};
 use serde::{Deserialize, Serialize};

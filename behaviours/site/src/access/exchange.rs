@@ -1,4 +1,4 @@
-//! The transport of `/opus/permit/1`: dials peers, limits their rate, and passes their messages to
+//! The transport of the protocol `permit`: dials peers, limits their rate, and passes their messages to
 //! the site manager, which decides what to request and what to reply.
 
 use std::{
@@ -125,7 +125,7 @@ impl Default for Exchange {
 }
 
 impl Machine for Exchange {
-    const PROTOCOL: &'static str = "/opus/permit/1";
+    const PROTOCOL: &'static str = opus_core::protocol!("permit");
     type Command = Command;
     type Message = Message;
     type Event = Event;

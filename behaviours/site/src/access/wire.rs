@@ -1,4 +1,4 @@
-//! Messages of `/opus/permit/1` and their validation.
+//! Messages of the protocol `permit` and their validation.
 
 use opus_apps::Permit;
 use opus_core::{Limits, Malformed, NodeId, OverlayId, Wire};

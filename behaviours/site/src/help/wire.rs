@@ -1,4 +1,4 @@
-//! Messages of `/opus/help/1` and their validation.
+//! Messages of the protocol `help` and their validation.
 
 use opus_core::{Contact, Limits, Malformed, OverlayId, Wire};
 use serde::{Deserialize, Serialize};

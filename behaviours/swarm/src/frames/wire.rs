@@ -1,10 +1,10 @@
 //! Protocol names and size limits of frames.
 
 /// The libp2p protocol name.
-pub const PROTOCOL: &str = "/opus/frames/1";
+pub const PROTOCOL: &str = opus_core::protocol!("frames");
 
 /// The protocol name of stripes: the parallel substreams on which released nodes send timed frames.
-pub const STRIPE_PROTOCOL: &str = "/opus/frames/1/stripe";
+pub const STRIPE_PROTOCOL: &str = opus_core::protocol!("timed");
 
 /// Maximum frame size without the prefix: 64 bytes of header, 64 KiB of payload, a signature, and
 /// the fields and signatures that a piece adds.

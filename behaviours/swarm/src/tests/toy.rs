@@ -62,7 +62,7 @@ pub(super) fn message(number: u64) -> Message {
 }
 
 impl Machine for Toy {
-    const PROTOCOL: &'static str = "/opus/toy/1";
+    const PROTOCOL: &'static str = opus_core::protocol!("toy");
     type Command = Command;
     type Message = Message;
     type Event = Event;

@@ -1,4 +1,4 @@
-//! The records of `/opus/direct/1`. Numbers are big endian.
+//! The records of the protocol `direct`. Numbers are big endian.
 //!
 //! The node that opened the substream sends [`DirectFrame`]s, and the other one replies with
 //! [`Ack`]s. Both begin with their [`Channel`]: overlay (8), sender (32), recipient (32), flow (1).

@@ -1,4 +1,4 @@
-//! The frames of `/opus/state/1`: a length, a number and a message.
+//! The frames of the protocol `state`: a length, a number and a message.
 //!
 //! Both numbers have four bytes, big-endian. A reply has the number of its request.
 

@@ -1,4 +1,4 @@
-//! The messages of `/opus/survey/1`. Each direction of a substream carries one CBOR item.
+//! The messages of the protocol `survey`. Each direction of a substream carries one CBOR item.
 
 use opus_core::{
     Malformed, NodeId, OverlayId,

@@ -22,7 +22,7 @@ use libp2p::{
 /// Ping timeout. With a 300 ms round trip and 5 % loss, one reply in a thousand takes over 4 s.
 const PING_TIMEOUT: Duration = Duration::from_secs(4);
 /// The protocol that a check proposes.
-pub(crate) const LIVENESS_PROTOCOL: &str = "/opus/alive";
+pub(crate) const LIVENESS_PROTOCOL: &str = opus_core::protocol!("alive");
 
 /// A request to a [`Keep`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

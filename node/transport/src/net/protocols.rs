@@ -7,16 +7,16 @@ pub const TUNNEL_PROTOCOL: &str = "/opus/tunnel/1";
 pub const TUNNEL_PROTOCOL_2: &str = "/opus/tunnel/2";
 
 /// Version 3, whose sessions outlive their connections. Nodes try it first.
-pub const TUNNEL_PROTOCOL_3: &str = "/opus/tunnel/3";
+pub const TUNNEL_PROTOCOL_3: &str = opus_core::protocol!("tunnel");
 
 /// Messages to one member of a group.
-pub const DIRECT_PROTOCOL: &str = "/opus/direct/1";
+pub const DIRECT_PROTOCOL: &str = opus_core::protocol!("direct");
 
 /// Requests for the tree of an overlay.
-pub const SURVEY_PROTOCOL: &str = "/opus/survey/1";
+pub const SURVEY_PROTOCOL: &str = opus_core::protocol!("survey");
 
 /// The states of gateways that serve the same names.
-pub const GATEWAY_PROTOCOL: &str = "/opus/gateway/1";
+pub const GATEWAY_PROTOCOL: &str = opus_core::protocol!("gateway");
 
 /// The messages of replicated stores.
-pub const STATE_PROTOCOL: &str = "/opus/state/1";
+pub const STATE_PROTOCOL: &str = opus_core::protocol!("state");

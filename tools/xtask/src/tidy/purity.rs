@@ -54,7 +54,7 @@ const FORBIDDEN: [&str; 6] = [
 const OPEN_IN_TESTS: [&str; 2] = ["std::fs", "std::env"];
 
 /// Files that may use one forbidden module.
-const EXCEPTIONS: [(&str, &str); 4] = [
+const EXCEPTIONS: [(&str, &str); 6] = [
     // Results do not depend on the number of threads; tests compare the traces.
     ("testnet/sim/src/threads.rs", "std::thread"),
     // `OPUS_SEED` repeats a failed test; the function exists under the feature `testing` only.
@@ -62,6 +62,9 @@ const EXCEPTIONS: [(&str, &str); 4] = [
     // `OPUS_CAPTURE` saves seeds for fuzzing, also under that feature only.
     ("behaviours/core/src/testing/capture.rs", "std::env"),
     ("behaviours/core/src/testing/capture.rs", "std::fs"),
+    // Golden bytes are files, again under that feature only.
+    ("behaviours/core/src/testing/golden.rs", "std::env"),
+    ("behaviours/core/src/testing/golden.rs", "std::fs"),
 ];
 
 /// The only names of `std::time` and `core::time` that carry no clock.

@@ -92,7 +92,7 @@ impl TestNode {
 }
 
 impl Machine for TestNode {
-    const PROTOCOL: &'static str = "/opus/test/1";
+    const PROTOCOL: &'static str = opus_core::protocol!("test");
     type Command = Command;
     type Message = TestMessage;
     type Event = Event;

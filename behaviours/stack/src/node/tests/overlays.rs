@@ -127,7 +127,7 @@ impl TestNode {
 }
 
 impl Machine for TestNode {
-    const PROTOCOL: &'static str = "/opus/whole/1";
+    const PROTOCOL: &'static str = opus_core::protocol!("whole");
     type Command = TestCommand;
     type Message = TestMessage;
     type Event = NodeEvent;

@@ -26,7 +26,7 @@ use opus_swarm::Clock;
 
 use super::token::{Instance, NO_TOKEN, Token, now_ms};
 
-const PROTOCOL: StreamProtocol = StreamProtocol::new("/opus/instance/1");
+const PROTOCOL: StreamProtocol = StreamProtocol::new(opus_core::protocol!("instance"));
 /// Longest time for an exchange.
 const EXCHANGE_MAX: Duration = Duration::from_secs(10);
 
