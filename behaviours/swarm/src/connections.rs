@@ -12,8 +12,7 @@ use opus_core::NodeId;
 /// except for the age.
 ///
 /// Direct connections come first. Then comes QUIC, whose window survives random loss, except within
-/// a LAN. Then come those dialled by the smaller identity, and then older ones. Released
-/// nodes ignore the transport, so each direction may use its own connection.
+/// a LAN. Then come those dialled by the smaller identity, and then older ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
     relayed: bool,

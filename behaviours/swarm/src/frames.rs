@@ -19,8 +19,7 @@
 //! Under an upload limit, `fill` is called only when the [`meter`](crate::meter) has budget. Frames
 //! therefore wait in the plane, which knows which of them may be dropped.
 //!
-//! Relayed connections do not carry frames, because released relays close them after a few MiB,
-//! possibly in the middle of a file.
+//! Relayed connections do not carry frames: a stream would fill the line of their relay.
 //!
 //! Frames do not keep connections alive; machines do.
 //! Limitation: frames in flight are lost when a channel breaks, and the plane must
@@ -29,7 +28,6 @@
 mod channel;
 mod counters;
 mod handler;
-mod lane;
 mod pacer;
 mod plane;
 mod reader;
@@ -70,7 +68,7 @@ pub use self::{
     reader::{BadLength, Reader},
     transport::{Arrivals, TimedBatch, TimedReader, TimedTransport, TimedWriter},
     wake::Wake,
-    wire::{FRAME_BYTES_MAX, PREFIX_BYTES, PROTOCOL, STRIPE_PROTOCOL},
+    wire::{FRAME_BYTES_MAX, PREFIX_BYTES, PROTOCOL},
 };
 use crate::{
     connections::{Connections, Rank, is_circuit, is_dial_back},

@@ -6,9 +6,10 @@ use opus_core::Bucket;
 
 use crate::Clock;
 
-/// Seconds after which an honest peer may reopen a substream. Released nodes close theirs then.
+/// Seconds after which an honest peer may reopen a substream.
 const REOPEN_S: u32 = 3;
-/// Time for which an idle substream stays open. Released nodes ban a peer that reopens sooner.
+/// Time for which an idle substream stays open. It exceeds [`REOPEN_S`], so that jitter is no
+/// offence.
 pub(crate) const LINGER: Duration = Duration::from_secs(5);
 /// Times that each substream may be opened without a pause: once, five retries, and a margin.
 const BURST: u32 = 8;
@@ -55,13 +56,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn peer_that_reopens_after_each_linger_stays_within_the_rate() {
-        let of_releases = Duration::from_secs(3);
-        for linger in [of_releases, LINGER] {
-            let mut opens = Opens::new(1);
-            for _ in 0..1_000 {
-                tokio::time::advance(linger).await;
-                assert!(opens.take());
-            }
+        let mut opens = Opens::new(1);
+        for _ in 0..1_000 {
+            tokio::time::advance(LINGER).await;
+            assert!(opens.take());
         }
     }
 }

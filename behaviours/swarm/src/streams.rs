@@ -63,10 +63,10 @@ struct PendingOpen {
 }
 
 /// Delivers the result of a request.
-pub type Opening = oneshot::Sender<Option<Stream>>;
+pub type Opening = oneshot::Sender<Stream>;
 
-/// Yields a substream, or `None` if the peer lacks the protocol. Other failures cancel it.
-pub type Requested = oneshot::Receiver<Option<Stream>>;
+/// Yields a substream. A failure cancels it.
+pub type Requested = oneshot::Receiver<Stream>;
 
 /// Inbound substreams with their peers.
 pub type Inbound = mpsc::Receiver<(NodeId, Stream)>;

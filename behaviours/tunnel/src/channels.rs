@@ -83,11 +83,11 @@ impl Channels {
         client: Option<SocketAddr>,
     ) -> u32 {
         self.last_id = self.last_id.wrapping_add(1);
-        while !self.insert(out, self.last_id, target) {
+        while !self.insert(self.last_id, target) {
             self.last_id = self.last_id.wrapping_add(1);
         }
         let id = self.last_id;
-        match client.filter(|_| out.is_resumable).map(encode_address) {
+        match client.map(encode_address) {
             Some(address) => out.send(Slot::URGENT, id, LaneFrame::OpenFor(target), &address),
             None => out.send(Slot::URGENT, id, LaneFrame::Open(target), &[]),
         };
@@ -95,7 +95,7 @@ impl Channels {
     }
 
     /// Adds a channel. Returns `false` if the number is in use.
-    pub(crate) fn insert(&mut self, out: &Outbox, id: u32, target: Target) -> bool {
+    pub(crate) fn insert(&mut self, id: u32, target: Target) -> bool {
         if self.open.contains_key(&id) {
             return false;
         }
@@ -105,7 +105,7 @@ impl Channels {
             allowance: Bucket::new(URGENT_RATE, URGENT_BURST),
             last: (Slot::URGENT, 0),
             written_at: Time::ZERO,
-            datagram: (target.is_udp && out.is_resumable).then(Vec::new),
+            datagram: target.is_udp.then(Vec::new),
             reply: None,
             cut: None,
             has_sent_end: false,
@@ -346,8 +346,7 @@ impl ChannelState {
         } else {
             URGENT_BACKLOG
         };
-        out.is_resumable
-            && !self.is_waiting
+        !self.is_waiting
             && self.allowance.tokens(now).unsigned_abs() >= count as u64
             && out.backlog(Slot::URGENT) + count <= backlog_max
     }

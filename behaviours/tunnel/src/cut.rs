@@ -19,9 +19,4 @@ pub enum Cut {
     Expelled,
     #[error("one of the nodes has violated the tunnel protocol")]
     Violation,
-    #[error(
-        "the connection or circuit to the other node has ended, and its older version cannot \
-         resume; upgrade that node"
-    )]
-    NotResumable,
 }

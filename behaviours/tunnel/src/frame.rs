@@ -1,4 +1,4 @@
-//! The frames of `/opus/tunnel/2` (kinds 1 to 8) and `/opus/tunnel/3`.
+//! The frames of the protocol `tunnel`.
 //!
 //! A header is a kind (1 byte), three *extra* bytes, a channel (4 bytes) and a value (8 bytes), big
 //! endian. Kinds 1 to 10 are *logged*: a lane's *position* counts their bytes, with the headers.
@@ -22,10 +22,7 @@
 //! | 15 | datagram | the bytes of all datagram frames so far. Extra: 0, and the body's length |
 //! | 16 | close | 0: unknown session; 1: stopping; 2: unused; 3: no path; otherwise a violation |
 //! | 17 | pong | the value of the last `ping` |
-//! | 17 | report | milliseconds to the sender's nearest relay. Extra: 1, 0, and flags |
-//! | 18 | offer | from released nodes, and ignored. The body has 32 bytes |
-//!
-//! A report is a `pong` on the urgent lane, which released nodes ignore.
+//! | 18 | report | milliseconds to the sender's nearest relay. Extra: 0, 0, and flags |
 
 use core::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -38,13 +35,9 @@ use crate::{cut::Cut, report::PathReport};
 pub const HEADER: usize = 16;
 /// Size of a client's address, bytes.
 const ADDRESS: usize = 18;
-/// Size of the key in an offer, bytes.
-const KEY: usize = 32;
 const HELLO: u8 = 11;
-/// Substreams on which released nodes send datagrams.
-const STRIPES: u8 = 48;
 
-/// The purpose of a substream: a lane, a *stripe* of a released node, or a query.
+/// The purpose of a substream: a lane or a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Slot(u8);
 
@@ -53,14 +46,10 @@ impl Slot {
     pub const BULK: Self = Self(1);
     /// The listener's only substream, which asks whether the dialler still has the session.
     /// The dialler opens it only to measure a connection, and writes nothing.
-    pub const QUERY: Self = Self(2 + STRIPES);
+    pub const QUERY: Self = Self(3);
     pub(crate) const LANES: [Self; 2] = [Self::URGENT, Self::BULK];
-    /// The first stripe. In an `ack`, it stands for all datagrams.
+    /// Stands for all datagrams in an `ack`. They have no substream of their own.
     pub(crate) const DATAGRAMS: Self = Self(2);
-
-    pub(crate) fn stripes() -> impl Iterator<Item = Self> {
-        (Self::DATAGRAMS.0..Self::QUERY.0).map(Self)
-    }
 
     pub(crate) fn is_lane(self) -> bool {
         self <= Self::BULK
@@ -71,7 +60,7 @@ impl Slot {
     }
 }
 
-/// The first frame of a substream of version 3, from the node that has opened it.
+/// The first frame of a substream, from the node that has opened it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello {
     pub session: u64,
@@ -87,7 +76,8 @@ pub struct Hello {
 impl Hello {
     pub fn decode(header: [u8; HEADER]) -> Option<Self> {
         let [kind, slot, is_new, is_shared, c0, c1, c2, c3, value @ ..] = header;
-        (kind == HELLO && Slot(slot) <= Slot::QUERY).then(|| Self {
+        let is_valid = kind == HELLO && (Slot(slot).is_lane() || Slot(slot) == Slot::QUERY);
+        is_valid.then(|| Self {
             session: u64::from_be_bytes(value),
             slot: Slot(slot),
             is_new: is_new != 0,
@@ -130,7 +120,6 @@ pub(crate) enum SessionFrame {
     Ack(Slot, u64),
     Ping(u64),
     Pong(u64),
-    Offer(u16),
     Report(PathReport),
     Datagram { length: u16, position: u64 },
     Close(Cut),
@@ -169,8 +158,7 @@ impl SessionFrame {
             Self::Start(position) => header(12, [0; 3], 0, position),
             Self::Ack(slot, position) => header(13, [slot.0, 0, 0], 0, position),
             Self::Ping(time) => header(14, [0; 3], 0, time),
-            Self::Offer(port) => header(18, [0; 3], 0, port.into()),
-            Self::Report(report) => header(17, [1, 0, report.flags()], 0, report.relay_rtt_ms()),
+            Self::Report(report) => header(18, [0, 0, report.flags()], 0, report.relay_rtt_ms()),
             Self::Pong(time) => header(17, [0; 3], 0, time),
             Self::Datagram { length, position } => {
                 let [high, low] = length.to_be_bytes();
@@ -182,7 +170,7 @@ impl SessionFrame {
                     Cut::Stopping | Cut::PeerStopped => 1,
                     Cut::Unused => 2,
                     Cut::NoPath | Cut::Expelled => 3,
-                    Cut::Violation | Cut::Reset | Cut::NotResumable => 4,
+                    Cut::Violation | Cut::Reset => 4,
                 };
                 header(16, [0; 3], 0, code)
             }
@@ -230,9 +218,8 @@ impl SessionFrame {
                 3 => Cut::NoPath,
                 _ => Cut::Violation,
             }),
-            17 if flag == 1 => Self::Report(PathReport::decode(low, value)),
             17 => Self::Pong(value),
-            18 => Self::Offer(value.try_into().ok()?),
+            18 => Self::Report(PathReport::decode(low, value)),
             _ => return None,
         };
         Some((u32::from_be_bytes([c0, c1, c2, c3]), frame))
@@ -243,7 +230,6 @@ impl SessionFrame {
         match self {
             Self::Logged(LaneFrame::Data(bytes)) => bytes,
             Self::Logged(LaneFrame::OpenFor(_)) => ADDRESS,
-            Self::Offer(_) => KEY,
             Self::Datagram { length, .. } => length as usize,
             Self::Logged(_)
             | Self::Start(_)
@@ -280,7 +266,74 @@ fn header(kind: u8, extra: [u8; 3], channel: u32, value: u64) -> [u8; HEADER] {
 
 #[cfg(test)]
 mod tests {
+    use opus_core::testing::Golden;
+
     use super::*;
+
+    #[test]
+    fn frames_have_their_golden_bytes() {
+        let target = Target {
+            service: OverlayId(0x0102),
+            port: Some(8_080),
+            is_udp: true,
+        };
+        let refusals = [
+            Unreached::Unavailable,
+            Unreached::NoPort,
+            Unreached::Full,
+            Unreached::Denied,
+        ];
+        let logged = [
+            LaneFrame::Open(target),
+            LaneFrame::OpenFor(target),
+            LaneFrame::Accept,
+            LaneFrame::Data(3),
+            LaneFrame::End,
+            LaneFrame::Reset,
+            LaneFrame::Credit(4),
+            LaneFrame::Release(5),
+            LaneFrame::After(6),
+        ];
+        let logged = logged.into_iter().chain(refusals.map(LaneFrame::Refuse));
+        let cuts = [
+            Cut::Restarted,
+            Cut::PeerStopped,
+            Cut::Unused,
+            Cut::NoPath,
+            Cut::Violation,
+        ];
+        let others = [
+            SessionFrame::Start(7),
+            SessionFrame::Ack(Slot::DATAGRAMS, 8),
+            SessionFrame::Ping(9),
+            SessionFrame::Pong(10),
+            SessionFrame::Report(PathReport::decode(0b1_0101, 11)),
+            SessionFrame::Datagram {
+                length: 12,
+                position: 13,
+            },
+        ];
+        let hello = Hello {
+            session: 14,
+            slot: Slot::QUERY,
+            is_new: true,
+            is_shared: false,
+            generation: 15,
+        };
+        assert_eq!(Hello::decode(hello.encode()), Some(hello));
+
+        let client = "192.0.2.1:4000".parse().unwrap();
+        let mut golden = Golden::new("tunnel")
+            .bytes("Hello", &hello.encode())
+            .bytes("client", &encode_address(client));
+        let frames = logged.map(SessionFrame::Logged).chain(others);
+        for frame in frames.chain(cuts.map(SessionFrame::Close)) {
+            let bytes = frame.encode(1);
+            assert_eq!(SessionFrame::decode(bytes).unwrap().1, frame);
+            golden = golden.bytes(&format!("kind-{}", bytes[0]), &bytes);
+        }
+        golden.check();
+    }
 
     #[test]
     fn frames_have_the_documented_layout() {

@@ -10,8 +10,7 @@
 //! node is the *dialler*: it opens all channels and substreams.
 //!
 //! Neither type is a `Machine`, because payload bypasses the event loop. They have the same
-//! contract: no clock, I/O or randomness. Version 2 of the protocol is a session with a single lane
-//! and no acknowledgements, which ends with its substream.
+//! contract: no clock, I/O or randomness.
 
 #![forbid(unsafe_code)]
 

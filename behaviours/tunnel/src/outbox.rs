@@ -33,8 +33,6 @@ pub enum SessionTask {
 /// The outputs of a session.
 #[derive(Debug)]
 pub(crate) struct Outbox {
-    /// Whether the peer acknowledges frames. Otherwise there is only the bulk lane.
-    pub(crate) is_resumable: bool,
     pub(crate) woken: BTreeSet<SessionTask>,
     lanes: [LaneLog; 2],
     /// The window of the bulk lane.
@@ -58,9 +56,8 @@ struct LaneLog {
 }
 
 impl Outbox {
-    pub(crate) fn new(is_resumable: bool, budget: &Budget) -> Self {
+    pub(crate) fn new(budget: &Budget) -> Self {
         Self {
-            is_resumable,
             woken: BTreeSet::new(),
             lanes: Default::default(),
             flight: Flight::default(),
@@ -71,7 +68,6 @@ impl Outbox {
 
     /// Queues a frame, and returns the position of its end.
     pub(crate) fn send(&mut self, lane: Slot, channel: u32, frame: LaneFrame, body: &[u8]) -> u64 {
-        let lane = if self.is_resumable { lane } else { Slot::BULK };
         let log = &mut self.lanes[lane.index()];
         log.queue.reserve(HEADER + body.len());
         log.queue.extend_from_slice(&frame.encode(channel));
@@ -87,7 +83,7 @@ impl Outbox {
             return batch;
         }
         let batch = Bytes::from(std::mem::take(&mut log.queue));
-        if self.is_resumable && !batch.is_empty() {
+        if !batch.is_empty() {
             log.sent += batch.len() as u64;
             log.unacked.push_back(batch.clone());
             if lane == Slot::BULK {
@@ -143,7 +139,7 @@ impl Outbox {
     }
 
     pub(crate) const fn is_acked(&self, lane: Slot, position: u64) -> bool {
-        !self.is_resumable || position <= self.lanes[lane.index()].acked
+        position <= self.lanes[lane.index()].acked
     }
 
     pub(crate) const fn sent(&self, lane: Slot) -> u64 {
@@ -169,9 +165,6 @@ impl Outbox {
     pub(crate) fn turn(&self) -> Option<usize> {
         if self.lanes[Slot::BULK.index()].queue.len() >= BATCH {
             return None;
-        }
-        if !self.is_resumable {
-            return Some(BATCH);
         }
         let window = self
             .flight

@@ -51,7 +51,7 @@ pub struct Opened {
 #[derive(Debug)]
 pub struct Session {
     side: Side,
-    id: Option<u64>,
+    id: u64,
     channels: Channels,
     out: Outbox,
     datagrams: DatagramQueue,
@@ -72,13 +72,13 @@ pub struct Session {
 }
 
 impl Session {
-    /// Creates a session. The dialler chooses a fresh `id`; without one, it is of version 2.
-    pub fn new(now: Time, side: Side, id: Option<u64>, budget: &Budget) -> Self {
+    /// Creates a session. The dialler chooses a fresh `id`.
+    pub fn new(now: Time, side: Side, id: u64, budget: &Budget) -> Self {
         Self {
             side,
             id,
             channels: Channels::new(budget.clone()),
-            out: Outbox::new(id.is_some(), budget),
+            out: Outbox::new(budget),
             datagrams: DatagramQueue::new(budget.loan()),
             substreams: BTreeMap::new(),
             receipts: [Receipt::new(now); 3],
@@ -214,7 +214,7 @@ impl Session {
         self.opened.pop_front()
     }
 
-    pub const fn id(&self) -> Option<u64> {
+    pub const fn id(&self) -> u64 {
         self.id
     }
 

@@ -42,9 +42,6 @@ use crate::runtime::Handle;
 /// Why a direct message was refused. No frame was accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DirectError {
-    /// The recipient's node does not know the protocol.
-    #[error("the member's node runs a release without direct messages; upgrade that node")]
-    Unsupported,
     /// No connection to the recipient's node could be opened.
     #[error("the member's node cannot be reached; it may have crashed")]
     Unreachable,
@@ -87,7 +84,6 @@ impl Direct {
         let link = self.link(node);
         match link.settled(batch.at_once).await {
             LinkState::Opening | LinkState::Open => {}
-            LinkState::Unsupported => return Err(DirectError::Unsupported),
             LinkState::Unreachable => return Err(DirectError::Unreachable),
         }
         let clock = self.handle.clock();

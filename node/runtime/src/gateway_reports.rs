@@ -28,7 +28,7 @@ pub fn send(handle: &Handle, peer: NodeId, report: GatewayReport) -> BoxFuture<'
             }
             opening
         });
-        let mut stream = opening.await.ok()??.await.ok()??;
+        let mut stream = opening.await.ok()??.await.ok()?;
         write(&mut stream, &codec::encode(&report)).await.ok()
     };
 

@@ -41,6 +41,7 @@ pub use self::{
     keys::KeyReply,
     leases::{LeaseEndReason, LeasePhase, LeaseUpdate},
     limits::{Permits, SLOWED_EVENT},
+    other_wires::OtherWire,
     peers::PeerRow,
     prices::PriceSettings,
     routes::{
@@ -71,6 +72,7 @@ mod keys;
 mod leases;
 mod limits;
 mod market;
+mod other_wires;
 pub(crate) mod paths;
 mod peers;
 mod prices;

@@ -7,8 +7,7 @@
 //! Members reuse results for a while, so the traffic does not grow with the number of readers.
 //! They reply only to their parent and their children.
 //!
-//! Limitations: reports are unverified, and serve only for display. A released node hides the
-//! part of the tree behind it.
+//! Limitations: reports are unverified, and serve only for display.
 
 use std::{
     collections::BTreeMap,
@@ -170,15 +169,13 @@ impl Surveys {
             let _turn = turns.acquire().await;
             let opening = self.handle.ask(move |core| core.paths().open_survey(peer));
             let (_, opening) = opening.await.ok()??;
-            let Some(mut stream) = opening.await.ok()? else {
-                return Some(Err(ReportState::Older));
-            };
+            let mut stream = opening.await.ok()?;
             write(&mut stream, &codec::encode(&request)).await.ok()?;
             let SurveyReply(reports) = read(&mut stream).await.ok()?;
-            Some(Ok(reports))
+            Some(reports)
         };
         let reply = timeout(patience, exchange).await.ok().flatten();
-        reply.unwrap_or(Err(ReportState::Silent))
+        reply.ok_or(ReportState::Silent)
     }
 
     async fn reply(&self, peer: NodeId, mut stream: Stream) -> io::Result<()> {

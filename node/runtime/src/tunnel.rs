@@ -5,8 +5,8 @@
 //! client's own node is connected directly.
 //!
 //! The clients of one node share a session with each other node, which [`opus_tunnel`] describes.
-//! `compat.rs` has version 1. At each node, `proxy.rs` copies between two *ends*: sockets,
-//! channels of a tunnel, or connections of `tunnel.open`. Half-closes and resets pass through.
+//! At each node, `proxy.rs` copies between two *ends*: sockets, channels of a tunnel, or
+//! connections of `tunnel.open`. Half-closes and resets pass through.
 //!
 //! # Security
 //!
@@ -21,7 +21,6 @@
 
 mod blocks;
 mod clients;
-mod compat;
 mod connect;
 mod datagrams;
 mod dial;

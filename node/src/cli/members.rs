@@ -392,7 +392,7 @@ fn document(view: &NetworkView, machines: &[MachineLine]) -> Value {
             "joined": own.map(|own| own.joined).or(machine.joined).unwrap_or(0),
             "name": machine.name, "name_shared": machine.name_shared, "host": machine.host,
             "online": machine.online, "last_seen": machine.last_seen, "path": machine.path,
-            "version": machine.version, "older": machine.older,
+            "version": machine.version, "older": machine.older, "newer": machine.newer,
             "locked_out": machine.state == "locked_out", "inviters": machine.inviters,
         })
     });

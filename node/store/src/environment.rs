@@ -116,9 +116,6 @@ pub enum LinkError {
     /// The peer has not received the request.
     #[error("it cannot be reached")]
     NotSent,
-    /// The peer lacks the protocol, and has not received the request.
-    #[error("it runs a release without stores; upgrade it")]
-    Unsupported,
     /// The peer may have received the request.
     #[error("it does not reply")]
     Lost,

@@ -86,7 +86,7 @@ pub(crate) fn request(
         match reply.await.unwrap_or(Err(LinkError::Lost)) {
             Ok(reply) => wire::decode::<Reply>(&reply).map_err(unknown)?,
             Err(error @ LinkError::Lost) => Err(unknown(error)),
-            Err(error @ (LinkError::NotSent | LinkError::Unsupported)) => Err(unavailable(error)),
+            Err(error @ LinkError::NotSent) => Err(unavailable(error)),
         }
     })
 }

@@ -13,6 +13,7 @@ pub mod datagrams;
 pub mod endpoint;
 pub(crate) mod expiry;
 mod gather;
+pub mod greeting;
 pub(crate) mod keep;
 pub(crate) mod layers;
 pub mod limits;

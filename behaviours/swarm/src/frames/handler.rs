@@ -29,14 +29,13 @@ use libp2p::{
 use opus_core::NodeId;
 
 use super::{
-    Plane, Wake,
+    PROTOCOL, Plane, Wake,
     counters::Counters,
-    lane::{Accept, Lane},
-    pacer::Pacer,
+    pacer::{Lane, Pacer},
     reader::{self, Reader},
     scratch,
     substream::{Stop, read},
-    timed::{STRIPES, TimedReceiver, TimedSender},
+    timed::{TimedReceiver, TimedSender},
 };
 use crate::{counters::add, opens::Opens, retry::Retry};
 
@@ -116,11 +115,11 @@ struct Inbound {
 }
 
 /// The parts of a channel that need QUIC.
+#[derive(Default)]
 struct QuicLanes {
-    /// Present while the outbound substream is open, unless the peer is a released node.
+    /// Present while the outbound substream is open.
     sender: Option<TimedSender>,
     receiver: TimedReceiver,
-    stripe_opens: Opens,
 }
 
 /// Reads and writes the frames of one connection. Created only by [`super::Behaviour`].
@@ -174,13 +173,7 @@ impl<P: Plane> Handler<P> {
             out: BytesMut::new(),
             more: false,
             inbound: Inbound::default(),
-            quic: is_quic.then(|| {
-                Box::new(QuicLanes {
-                    sender: None,
-                    receiver: TimedReceiver::default(),
-                    stripe_opens: Opens::new(STRIPES.into()),
-                })
-            }),
+            quic: is_quic.then(Box::default),
             opens: Opens::new(1),
             pacer,
             breaks: 0,
@@ -216,12 +209,8 @@ impl<P: Plane> Handler<P> {
         });
     }
 
-    fn on_inbound(&mut self, (lane, mut stream): (Lane, Stream)) {
-        let opens = match &mut self.quic {
-            Some(quic) if lane == Lane::Timed => &mut quic.stripe_opens,
-            Some(_) | None => &mut self.opens,
-        };
-        if !opens.take() {
+    fn on_inbound(&mut self, mut stream: Stream) {
+        if !self.opens.take() {
             add(&self.counters.violations, 1);
             if self.events.is_empty() {
                 let flood = FromHandler::Violated("too many substreams");
@@ -233,11 +222,6 @@ impl<P: Plane> Handler<P> {
             return;
         }
         stream.ignore_for_keep_alive();
-        if lane == Lane::Timed
-            && let Some(quic) = &mut self.quic
-        {
-            return quic.receiver.on_stripe(Box::new(stream));
-        }
         // The peer reopened its substream, so frames on the old one may be lost.
         if self.inbound.stream.is_some() {
             self.stop(&Stop::Broken);
@@ -316,9 +300,6 @@ impl<P: Plane> Handler<P> {
             sender.poll(cx, &mut self.pacer, to);
         }
 
-        if quic.receiver.has_stripes() && !self.pacer.accepts_stripes() {
-            quic.receiver = TimedReceiver::default();
-        }
         quic.receiver.poll(cx, &mut self.inbound.frames, to)
     }
 
@@ -389,14 +370,13 @@ impl<P: Plane> Handler<P> {
 impl<P: Plane> ConnectionHandler for Handler<P> {
     type FromBehaviour = Infallible;
     type ToBehaviour = FromHandler;
-    type InboundProtocol = Accept;
+    type InboundProtocol = ReadyUpgrade<StreamProtocol>;
     type OutboundProtocol = ReadyUpgrade<StreamProtocol>;
     type InboundOpenInfo = ();
     type OutboundOpenInfo = ();
 
     fn listen_protocol(&self) -> SubstreamProtocol<Self::InboundProtocol> {
-        let stripes = self.quic.is_some() && self.pacer.accepts_stripes();
-        SubstreamProtocol::new(Accept { stripes }, ())
+        SubstreamProtocol::new(ReadyUpgrade::new(StreamProtocol::new(PROTOCOL)), ())
     }
 
     fn poll(
@@ -406,8 +386,7 @@ impl<P: Plane> ConnectionHandler for Handler<P> {
         self.port.wake.register(cx.waker());
         if self.port.acknowledged.load(Acquire) == self.breaks {
             if self.poll_open(cx) {
-                let protocol =
-                    SubstreamProtocol::new(ReadyUpgrade::new(Lane::First.protocol()), ());
+                let protocol = self.listen_protocol();
                 return Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol });
             }
             if let Outbound::Open(stream) = &mut self.outbound {

@@ -5,8 +5,7 @@
 //! wait in the sender's plane instead.
 //!
 //! Frames use a substream in one direction only. In the other direction, the receiver writes a u32
-//! (little endian) whenever its rate changes: bytes per second, or 0 for no limit. Earlier releases
-//! neither write nor read these announcements.
+//! (little endian) whenever its rate changes: bytes per second, or 0 for no limit.
 
 use std::{
     pin::Pin,
@@ -19,7 +18,7 @@ use futures_timer::Delay;
 use libp2p::{Multiaddr, Stream};
 use opus_core::{Bucket, NodeId, Time};
 
-use super::{Plane, lane::Lane};
+use super::Plane;
 use crate::{
     Clock,
     meter::{Direction, Gate, Priority},
@@ -38,6 +37,15 @@ const FILL_BYTES_MIN: i64 = 1_200;
 const PACE_WAIT_MAX: Duration = Duration::from_millis(250);
 /// Maximum announcement reads per poll, so that other handlers can run.
 const READS_MAX: usize = 4;
+
+/// The way that a batch takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lane {
+    /// The channel's substream, which keeps the order.
+    First,
+    /// A stream of its own, for timed frames.
+    Timed,
+}
 
 /// The pacing state of a channel. `None` if no limits apply to the connection.
 #[derive(Debug)]
@@ -239,12 +247,6 @@ impl Pacer {
             }
         }
         cx.waker().wake_by_ref();
-    }
-
-    /// Whether the peer may send stripes. Not under an owner's download limit: each
-    /// substream has a window of its own, by which a released peer could exceed the limit.
-    pub(super) fn accepts_stripes(&self) -> bool {
-        !self.0.as_ref().is_some_and(|it| it.down.has_owner_limit())
     }
 }
 

@@ -13,8 +13,7 @@ use opus_core::NodeId;
 
 use super::{
     counters::Counters,
-    lane::Lane,
-    pacer::Pacer,
+    pacer::{Lane, Pacer},
     plane::Plane,
     reader::{self, Reader},
     substream::{Stop, read},
@@ -24,9 +23,6 @@ use crate::counters::add;
 
 /// Streams that are read at once; each may hold one read buffer. Overflow: further ones wait.
 const READING_MAX: usize = 64;
-
-/// Released nodes open this many stripes. Overflow: the new one is refused.
-pub(super) const STRIPES: u8 = 8;
 
 /// Fills, and new inbound streams, of one poll, so that other handlers can run.
 const TURNS_MAX: usize = 32;
@@ -42,7 +38,7 @@ pub(super) struct TimedSender {
     pub(super) more: bool,
 }
 
-/// The receiving half, which also reads the stripes of released nodes.
+/// The receiving half.
 #[derive(Default)]
 pub(super) struct TimedReceiver {
     pub(super) arrivals: Option<Arrivals>,
@@ -103,16 +99,6 @@ impl TimedSender {
 }
 
 impl TimedReceiver {
-    pub(super) fn on_stripe(&mut self, stripe: TimedReader) {
-        if self.reading.len() < STRIPES.into() {
-            self.reading.push((stripe, Reader::default()));
-        }
-    }
-
-    pub(super) fn has_stripes(&self) -> bool {
-        self.arrivals.is_none() && !self.reading.is_empty()
-    }
-
     /// Delivers frames. Ready only if the peer broke the protocol: any stream may end early.
     pub(super) fn poll<P: Plane>(
         &mut self,

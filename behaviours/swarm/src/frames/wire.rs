@@ -3,9 +3,6 @@
 /// The libp2p protocol name.
 pub const PROTOCOL: &str = opus_core::protocol!("frames");
 
-/// The protocol name of stripes: the parallel substreams on which released nodes send timed frames.
-pub const STRIPE_PROTOCOL: &str = opus_core::protocol!("timed");
-
 /// Maximum frame size without the prefix: 64 bytes of header, 64 KiB of payload, a signature, and
 /// the fields and signatures that a piece adds.
 pub const FRAME_BYTES_MAX: usize = 64 + (64 << 10) + 64 + 192;

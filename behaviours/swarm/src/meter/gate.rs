@@ -114,12 +114,6 @@ impl Gate {
         self.is_continued = false;
     }
 
-    /// Whether the owner, and not a profile, has limited the rate of this direction and route.
-    pub fn has_owner_limit(&self) -> bool {
-        let limit = || self.meter.rate(self.direction);
-        self.route.zone != Zone::Loopback && limit().is_some_and(|limit| !limit.is_default)
-    }
-
     /// The rate at which one sender on this route stays within the download limit, and does not run
     /// into the end of the month's budget. Bytes of payload per second; `None`: any rate.
     pub fn rate_for_sender(&self) -> Option<u32> {

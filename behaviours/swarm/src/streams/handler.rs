@@ -11,8 +11,7 @@ use libp2p::{
     Stream, StreamProtocol,
     core::upgrade::ReadyUpgrade,
     swarm::{
-        ConnectionHandler, ConnectionHandlerEvent, StreamUpgradeError, SubstreamProtocol,
-        handler::ConnectionEvent,
+        ConnectionHandler, ConnectionHandlerEvent, SubstreamProtocol, handler::ConnectionEvent,
     },
 };
 use opus_core::NodeId;
@@ -26,17 +25,11 @@ pub struct Handler {
     peer: NodeId,
     protocol: StreamProtocol,
     /// Requests not yet passed to the connection.
-    wanted: VecDeque<OpenAttempt>,
+    wanted: VecDeque<Opening>,
     /// Requests in progress. They are interchangeable, so substreams may arrive in any order.
-    requested: VecDeque<OpenAttempt>,
+    requested: VecDeque<Opening>,
     inbound: mpsc::Sender<(NodeId, Stream)>,
     opens: Opens,
-}
-
-#[derive(Debug)]
-struct OpenAttempt {
-    opening: Opening,
-    is_second: bool,
 }
 
 impl Handler {
@@ -53,15 +46,6 @@ impl Handler {
             requested: VecDeque::new(),
             inbound,
             opens: Opens::new(substreams),
-        }
-    }
-
-    /// A closing connection also fails a negotiation, so only the second failure is conclusive.
-    fn on_negotiation_failed(&mut self, mut attempt: OpenAttempt) {
-        if std::mem::replace(&mut attempt.is_second, true) {
-            drop(attempt.opening.send(None));
-        } else {
-            self.wanted.push_back(attempt);
         }
     }
 
@@ -94,19 +78,16 @@ impl ConnectionHandler for Handler {
         &mut self,
         _: &mut Context<'_>,
     ) -> Poll<ConnectionHandlerEvent<Self::OutboundProtocol, (), Infallible>> {
-        let Some(attempt) = self.wanted.pop_front() else {
+        let Some(opening) = self.wanted.pop_front() else {
             return Poll::Pending;
         };
-        self.requested.push_back(attempt);
+        self.requested.push_back(opening);
         let protocol = self.listen_protocol();
         Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol })
     }
 
     fn on_behaviour_event(&mut self, opening: Opening) {
-        self.wanted.push_back(OpenAttempt {
-            opening,
-            is_second: false,
-        });
+        self.wanted.push_back(opening);
     }
 
     #[expect(
@@ -120,18 +101,12 @@ impl ConnectionHandler for Handler {
         match event {
             ConnectionEvent::FullyNegotiatedInbound(event) => self.on_inbound(event.protocol),
             ConnectionEvent::FullyNegotiatedOutbound(event) => {
-                if let Some(attempt) = self.requested.pop_front() {
+                if let Some(opening) = self.requested.pop_front() {
                     // The caller may have given up.
-                    drop(attempt.opening.send(Some(event.protocol)));
+                    drop(opening.send(event.protocol));
                 }
             }
-            ConnectionEvent::DialUpgradeError(event) => {
-                if let Some(attempt) = self.requested.pop_front()
-                    && matches!(event.error, StreamUpgradeError::NegotiationFailed)
-                {
-                    self.on_negotiation_failed(attempt);
-                }
-            }
+            ConnectionEvent::DialUpgradeError(_) => drop(self.requested.pop_front()),
             _ => {}
         }
     }

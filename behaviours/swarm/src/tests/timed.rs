@@ -1,10 +1,9 @@
-//! Frames that may be reordered: on timed streams, and on the stripes of released nodes.
+//! Frames that may be reordered, on timed streams.
 //! `node/tests/channels` covers the real timed streams.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use bytes::{Bytes, BytesMut};
-use libp2p::StreamProtocol;
 
 use super::{
     hostile::{Accepts, FRAMES, Hostile},
@@ -12,9 +11,7 @@ use super::{
     plane::TimedPipe,
     toy::{Command, Event},
 };
-use crate::frames::{self, put_frame};
-
-const STRIPE: StreamProtocol = StreamProtocol::new(frames::STRIPE_PROTOCOL);
+use crate::frames::put_frame;
 
 fn frames(numbers: std::ops::Range<u64>) -> impl Iterator<Item = Bytes> {
     numbers.map(|number| Bytes::from(number.to_le_bytes().repeat(20)))
@@ -113,25 +110,23 @@ async fn uses_main_substream_if_peer_lacks_timed_streams() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn channel_survives_closed_stripe_but_not_invalid_length() {
-    let (node, mut hostile) = Hostile::and_node_over(Over::Quic, FRAMES, Accepts::AndHolds).await;
-    let peer = hostile.swarm.id;
-    node.until_event(Event::Connected(peer)).await;
+async fn channel_survives_closed_timed_stream_but_not_invalid_length() {
+    let (a, b) = pair_with_timed_streams().await;
+    let pipe = b.plane.state().pipe.clone().unwrap();
     let mut whole = BytesMut::new();
     put_frame(&mut whole, b"whole");
-    let first = hostile.write(&node, FRAMES, &whole).await;
-    for count in 2..6 {
-        let stripe = hostile.write(&node, STRIPE, &whole).await;
-        node.until_frames(count).await;
-        drop(stripe);
+    for count in 1..5 {
+        // The stream ends within its second frame.
+        pipe.0.send([&whole[..], &whole[..6]].concat()).unwrap();
+        b.until_frames(count).await;
     }
-    assert_eq!(node.plane.state().channels, [(peer, true)]);
-    let _bad = hostile.write(&node, STRIPE, &[0xff; 8]).await;
-    let up_down_up = [true, false, true].map(|up| (peer, up));
+    assert_eq!(b.plane.state().channels, [(a.id(), true)]);
+
+    pipe.0.send(vec![0xff; 8]).unwrap();
+    let up_down_up = [true, false, true].map(|up| (a.id(), up));
     let broke = async || {
-        let is_reported = node.violations().len() == 1;
-        is_reported && node.plane.state().channels == up_down_up
+        let is_reported = b.violations().len() == 1;
+        is_reported && b.plane.state().channels.starts_with(&up_down_up)
     };
-    node.swarm.until("the channel broke", broke).await;
-    drop(first);
+    b.swarm.until("the channel broke", broke).await;
 }

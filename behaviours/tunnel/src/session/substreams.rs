@@ -21,11 +21,11 @@ const ACK_BYTES: u64 = 4 << 10;
 const UNLOGGED_MAX: usize = 1 << 20;
 
 impl Session {
-    /// Attaches a substream that this end has opened. Version 2 has only the bulk lane.
+    /// Attaches a substream that this end has opened.
     pub fn attach(&mut self, slot: Slot, is_shared: bool) -> SubstreamId {
         self.generation = self.generation.saturating_add(1);
         let hello = Hello {
-            session: self.id.unwrap_or(0),
+            session: self.id,
             slot,
             is_new: self.is_new,
             is_shared,
@@ -36,15 +36,10 @@ impl Session {
 
     /// Attaches a substream that the dialler has opened, unless a newer one has overtaken it.
     pub fn accept(&mut self, hello: Hello) -> Option<SubstreamId> {
-        let newest = if hello.slot.is_lane() {
-            self.receipts[hello.slot.index()].generation
-        } else {
-            self.substreams
-                .get(&hello.slot)
-                .map_or(0, |it| it.generation)
-        };
-        let is_valid = self.side == Side::Listener && hello.slot != Slot::QUERY;
-        (is_valid && hello.generation > newest).then(|| self.install(hello, &[]))
+        let is_valid = self.side == Side::Listener
+            && hello.slot.is_lane()
+            && hello.generation > self.receipts[hello.slot.index()].generation;
+        is_valid.then(|| self.install(hello, &[]))
     }
 
     /// Forgets a substream that has ended.
@@ -71,7 +66,7 @@ impl Session {
         if !slot.is_lane() || self.end.is_some() {
             return bytes.into();
         }
-        if self.out.is_resumable && !std::mem::replace(&mut state.has_pinged, true) {
+        if !std::mem::replace(&mut state.has_pinged, true) {
             bytes.extend(SessionFrame::Ping(now.as_micros()).encode(0));
         }
         if let Some(time) = state.ping.take() {
@@ -84,7 +79,7 @@ impl Session {
         // Adding an acknowledgement would copy a large batch.
         let is_sending = !bytes.is_empty() || slot == Slot::URGENT && !batch.is_empty();
         for of in [Slot::URGENT, Slot::BULK, Slot::DATAGRAMS] {
-            let rides_along = of == slot && is_sending && self.out.is_resumable;
+            let rides_along = of == slot && is_sending;
             if rides_along || self.due_ack(of) == Some(slot) {
                 bytes.extend(self.receipts[of.index()].ack(of));
             }
@@ -131,9 +126,6 @@ impl Session {
             .woken
             .extend([SessionTask::Substream(slot), SessionTask::Paths]);
         self.datagrams.restart();
-        if !self.out.is_resumable {
-            self.close(Cut::NotResumable);
-        }
     }
 
     pub(crate) fn is_attached(&self, slot: Slot) -> bool {
@@ -149,9 +141,7 @@ impl Session {
         if waiting >= UNLOGGED_MAX {
             // No acknowledgement would free the window of a dropped datagram.
             self.datagrams.restart();
-        } else if self.out.is_resumable
-            && let Some(state) = self.substreams.get_mut(&slot)
-        {
+        } else if let Some(state) = self.substreams.get_mut(&slot) {
             state.unlogged.extend_from_slice(frame);
             self.out.woken.insert(SessionTask::Substream(slot));
         }
@@ -166,9 +156,7 @@ impl Session {
             unlogged: greeting.to_vec(),
             ..SubstreamState::default()
         };
-        if !self.out.is_resumable {
-            state.unlogged.clear();
-        } else if slot.is_lane() {
+        if slot.is_lane() {
             if self.receipts.iter().all(|it| it.generation < generation) {
                 self.is_shared = hello.is_shared;
             }
@@ -182,8 +170,6 @@ impl Session {
             }
         }
         if slot == Slot::URGENT {
-            // The stripes of released nodes have no pings, so they stay on this lane's connection.
-            Slot::stripes().for_each(|stripe| self.clear_slot(stripe));
             self.datagrams.end_unordered();
             self.datagrams.restart();
         }
@@ -205,7 +191,7 @@ impl Session {
         } else {
             Slot::URGENT
         };
-        (is_due && self.out.is_resumable).then_some(lane)
+        is_due.then_some(lane)
     }
 
     const fn is_bulk_blocked(&self) -> bool {
@@ -227,7 +213,6 @@ impl Session {
                     receipt.whole = receipt.whole.max(state.position);
                     self.on_logged(slot, start, frame, &piece)?;
                 }
-                _ if !self.out.is_resumable => return Err(Cut::Violation),
                 SessionFrame::Start(position)
                     if slot.is_lane() && position <= self.receipts[slot.index()].whole =>
                 {
@@ -259,7 +244,7 @@ impl Session {
                         self.out.woken.insert(SessionTask::Paths);
                     }
                 }
-                SessionFrame::Report(_) | SessionFrame::Offer(_) => {}
+                SessionFrame::Report(_) => {}
                 SessionFrame::Close(cut) => return Err(cut),
             }
         }
@@ -285,10 +270,9 @@ impl Session {
         let channel = piece.channel;
         let is_valid = if let LaneFrame::After(position) = frame {
             receipt.after = position;
-            lane == Slot::BULK && self.out.is_resumable
+            lane == Slot::BULK
         } else if let LaneFrame::Open(target) | LaneFrame::OpenFor(target) = frame {
-            let is_new =
-                self.side == Side::Listener && self.channels.insert(&self.out, channel, target);
+            let is_new = self.side == Side::Listener && self.channels.insert(channel, target);
             let client = decode_address(body);
             self.opened.extend(is_new.then_some(Opened {
                 channel,

@@ -75,7 +75,7 @@ impl Pair {
             now: Time::ZERO,
             rng: Seed::new(seed).rng(),
             ends: [Side::Dialler, Side::Listener].map(|side| TestEnd {
-                session: Session::new(Time::ZERO, side, Some(1), &Budget::default()),
+                session: Session::new(Time::ZERO, side, 1, &Budget::default()),
                 paths: Paths::default(),
                 programs: BTreeMap::new(),
                 actions: Vec::new(),

@@ -59,8 +59,11 @@ pub struct MachineLine {
     pub path: Option<Via>,
     /// Its version of Opus, if that is known.
     pub version: Option<String>,
-    /// Whether its version knows neither names nor renewals, and only the charter's expulsions.
+    /// Whether this node has just turned it away, because its version has an older wire.
     pub older: bool,
+    /// The same for a newer wire, so that this node needs the upgrade.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub newer: bool,
     /// Whether it may admit nodes.
     pub inviter: bool,
     /// Its inviters that are not expelled. It is a member while one of them is.

@@ -42,8 +42,6 @@ pub(super) enum LinkState {
     Opening,
     /// A substream is open, or is being replaced.
     Open,
-    /// The node refuses the protocol.
-    Unsupported,
     /// There is no connection to the node.
     Unreachable,
 }
@@ -249,7 +247,7 @@ impl LinkTask {
             let opening = self.handle.ask(move |core| core.open_direct(&contact));
             let opening = opening.await.map_err(|_| LinkState::Unreachable)?;
             match timeout(OPEN_TIMEOUT, opening).await {
-                Ok(Ok(stream)) => return stream.ok_or(LinkState::Unsupported),
+                Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(_)) => sleep(RETRY_DELAY).await,
                 Err(_) => {}
             }

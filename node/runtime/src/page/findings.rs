@@ -77,6 +77,7 @@ fn title(name: &str) -> &str {
         "limits" => "connection limits and load",
         "capacity" => "upload capacity for applications",
         "identity" => "identity file",
+        "version" => "versions that connect",
         "unique" => "one node for this identity",
         "specs" => "stored applications",
         "service" => "memory that systemd allows",

@@ -223,6 +223,8 @@ pub fn machine_name(machine: &MachineLine) -> String {
 /// `online`, `last seen 3 hours ago`, or why it is no member.
 pub fn presence(machine: &MachineLine, now_s: u64) -> String {
     match (machine.state.as_str(), machine.last_seen) {
+        ("member", _) if machine.older => "too old; upgrade it".to_owned(),
+        ("member", _) if machine.newer => "newer; upgrade this node".to_owned(),
         ("member", _) if machine.online => "online".to_owned(),
         ("member", Some(at_s)) => format!("last seen {} ago", span(now_s.saturating_sub(at_s))),
         ("member", None) => "offline".to_owned(),
@@ -241,9 +243,9 @@ pub fn machine_path(machine: &MachineLine, me: &str) -> &'static str {
     }
 }
 
-/// A machine's version. Those of older machines are known only to their peers.
+/// A machine's version, if it has stated one.
 pub fn machine_version(machine: &MachineLine) -> &str {
-    machine.version.as_deref().unwrap_or("older")
+    machine.version.as_deref().unwrap_or("-")
 }
 
 /// `2 of 3 online`, of the members among `machines`.
@@ -300,9 +302,7 @@ pub fn tree_summary(tree: &OverlayTree, me: &str) -> String {
 /// Why a tree is incomplete, if it is.
 pub fn tree_gap(tree: &OverlayTree) -> Option<String> {
     let has = |state| tree.nodes.iter().any(|it| it.state == state);
-    let cause = if has("older") {
-        "nodes of an older version hide the members behind them"
-    } else if has("silent") {
+    let cause = if has("silent") {
         "a node did not reply, and may have crashed"
     } else if tree.nodes.iter().any(|it| it.unlisted > 0) {
         "it is too large to list"
@@ -317,7 +317,6 @@ pub fn member_gap(member: &TreeMember) -> Option<String> {
     let cause = match member.state.as_str() {
         "reported" if member.unlisted == 0 => return None,
         "reported" => "list shortened",
-        "older" => "older version",
         "silent" => "no reply",
         _ => "no report",
     };

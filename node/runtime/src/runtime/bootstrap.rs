@@ -5,6 +5,8 @@ use std::error::Error;
 use libp2p::{Multiaddr, PeerId, swarm::DialError};
 use opus_transport::net::addr::{Reach, reach_of, without_peer};
 
+use super::other_wires::OtherWire;
+
 const PUBLIC_NODE: &str = "nodes in different homes need one public node: ask for a code from a \
     server, or from a node whose router forwards port 4801 (TCP and UDP)";
 
@@ -26,6 +28,11 @@ pub(super) enum BootstrapFailure {
     },
     /// The node belongs to another network.
     Network { address: Multiaddr, theirs: String },
+    /// The node belongs to this network, but has another wire.
+    Wire {
+        address: Multiaddr,
+        other: OtherWire,
+    },
 }
 
 impl BootstrapFailure {
@@ -59,7 +66,8 @@ impl BootstrapFailure {
             Self::Unreachable { address, .. }
             | Self::Closes { address }
             | Self::Identity { address, .. }
-            | Self::Network { address, .. } => address,
+            | Self::Network { address, .. }
+            | Self::Wire { address, .. } => address,
         }
     }
 
@@ -67,7 +75,9 @@ impl BootstrapFailure {
     pub(super) fn explain(&self, network: &str, me: PeerId) -> (String, String) {
         let (cause, fix) = self.describe(network, me);
         let scope = match (self, reach_of(self.address())) {
-            (Self::Closes { .. } | Self::Network { .. }, _) => return (cause, fix),
+            (Self::Closes { .. } | Self::Network { .. } | Self::Wire { .. }, _) => {
+                return (cause, fix);
+            }
             (_, Some(Reach::Private)) => "private, so it works only in its own local network",
             (_, Some(Reach::Loopback)) => "loopback, so it works only on its own machine",
             // A home also has global addresses, which its router blocks.
@@ -100,9 +110,10 @@ impl BootstrapFailure {
                  stop this node and run `opus-node join CODE` with a new code from it"
                     .to_owned(),
             ),
-            Self::Closes { .. } | Self::Identity { .. } | Self::Network { .. } => {
-                self.explain(network, me)
-            }
+            Self::Closes { .. }
+            | Self::Identity { .. }
+            | Self::Network { .. }
+            | Self::Wire { .. } => self.explain(network, me),
         }
     }
 
@@ -137,6 +148,7 @@ impl BootstrapFailure {
                 ),
                 format!("if you trust that node: --bootstrap {at}/p2p/{obtained}"),
             ),
+            Self::Wire { other, .. } => other.explain(&format!("the bootstrap node at {at}")),
             Self::Network { theirs, .. } => (
                 format!(
                     "no peer is connected; the bootstrap node at {at} belongs to the network \

@@ -3,9 +3,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use libp2p::{Multiaddr, PeerId, swarm::DialError};
-use opus_core::{OverlayId, Time};
+use opus_core::{NodeId, OverlayId, Time};
 use opus_dicast::{Scope, aggregate::KeyId};
 use opus_member::Membership;
+use opus_swarm::node_id;
 use opus_transport::{
     net::{
         addr::{Reach, peer_of, reach_of, without_peer},
@@ -14,7 +15,12 @@ use opus_transport::{
     task::PanicWatch,
 };
 
-use super::{bootstrap::BootstrapFailure, ctx::RuntimeCtx, event_log::Level};
+use super::{
+    bootstrap::BootstrapFailure,
+    ctx::RuntimeCtx,
+    event_log::Level,
+    other_wires::{OtherWire, OtherWires},
+};
 use crate::admission::Gatekeeper;
 
 /// Shorter problems are part of a normal start or recovery.
@@ -39,6 +45,7 @@ pub(super) struct Health {
     is_isolation_logged: bool,
     /// Why the last dial of a bootstrap address failed.
     bootstrap_failure: Option<BootstrapFailure>,
+    other_wires: OtherWires,
     /// When a neighbour last proved that this identity runs twice.
     twin: Option<Time>,
     outside: Option<Time>,
@@ -160,7 +167,7 @@ impl Health {
         let is_unknown = ctx.peers.get(&peer).is_some_and(|it| it.version.is_empty());
         let has_cause = matches!(
             self.bootstrap_failure,
-            Some(BootstrapFailure::Network { .. })
+            Some(BootstrapFailure::Network { .. } | BootstrapFailure::Wire { .. })
         );
         if is_unknown && !has_cause && is_bootstrap(ctx, address) {
             let address = address.clone();
@@ -200,20 +207,37 @@ impl Health {
         }
     }
 
-    /// Records that the peer at `address` belongs to another network, if it is a bootstrap node.
-    /// `theirs` is its protocol version.
-    pub(super) fn on_other_network(
-        &mut self,
-        ctx: &RuntimeCtx,
-        address: Option<Multiaddr>,
-        theirs: &str,
-    ) {
-        let Some(address) = address.filter(|address| is_bootstrap(ctx, address)) else {
-            return;
-        };
-        let name = theirs.strip_prefix("/opus/").unwrap_or(theirs);
-        let theirs = name.strip_suffix("/1").unwrap_or(name).to_owned();
-        self.bootstrap_failure = Some(BootstrapFailure::Network { address, theirs });
+    /// Records that a peer belongs to the network `theirs`.
+    pub(super) fn on_other_network(&mut self, ctx: &RuntimeCtx, peer: PeerId, theirs: String) {
+        let msg = format!("{peer} belongs to another network ({theirs:?}); disconnected");
+        ctx.log.record(Level::Debug, "peer", msg);
+
+        if let Some(address) = bootstrap_address(ctx, peer) {
+            self.bootstrap_failure = Some(BootstrapFailure::Network { address, theirs });
+        }
+    }
+
+    /// Records that a peer of this network has another wire.
+    pub(super) fn on_other_wire(&mut self, ctx: &RuntimeCtx, peer: PeerId, other: OtherWire) {
+        if let Some(address) = bootstrap_address(ctx, peer) {
+            let other = other.clone();
+            self.bootstrap_failure = Some(BootstrapFailure::Wire { address, other });
+        }
+
+        let (cause, _) = other.explain(&peer.to_string());
+        if node_id(&peer).is_some_and(|node| self.other_wires.insert(ctx.now(), node, other)) {
+            ctx.log.record(Level::Warn, "peer", cause);
+        }
+    }
+
+    pub(super) fn on_same_wire(&mut self, peer: PeerId) {
+        if let Some(node) = node_id(&peer) {
+            self.other_wires.remove(node);
+        }
+    }
+
+    pub(super) fn other_wires(&self, now: Time) -> impl Iterator<Item = (NodeId, &OtherWire)> {
+        self.other_wires.iter(now)
     }
 
     /// Forgets the last failure, because the bootstrap addresses have changed.
@@ -295,6 +319,13 @@ impl PeakSize {
         }
         missing - self.earlier_missing
     }
+}
+
+/// The bootstrap address at which `peer` is connected, if any.
+fn bootstrap_address(ctx: &RuntimeCtx, peer: PeerId) -> Option<Multiaddr> {
+    let mut ends = ctx.peers.get(&peer)?.connections.values();
+    let end = ends.find(|end| is_bootstrap(ctx, &end.address))?;
+    Some(end.address.clone())
 }
 
 fn is_bootstrap(ctx: &RuntimeCtx, address: &Multiaddr) -> bool {

@@ -145,14 +145,9 @@ impl Redials {
 }
 
 impl PathControl<'_> {
-    /// Takes the receivers of inbound substreams of versions 1 to 3; `None` after the first call.
-    pub(crate) fn take_inbound(&mut self) -> Option<[Inbound; 3]> {
-        let opus = &mut self.ctx.behaviour().opus;
-        Some([
-            opus.tunnels.inbound()?,
-            opus.tunnels_2.inbound()?,
-            opus.tunnels_3.inbound()?,
-        ])
+    /// Takes the receiver of the tunnels' inbound substreams; `None` after the first call.
+    pub(crate) fn take_inbound(&mut self) -> Option<Inbound> {
+        self.ctx.behaviour().opus.tunnels.inbound()
     }
 
     /// Connects to a replica's node for a new client. Both nodes dial, since one may be at home.
@@ -168,7 +163,7 @@ impl PathControl<'_> {
             return;
         }
 
-        self.ctx.behaviour().opus.tunnels_3.dial(to.id);
+        self.ctx.behaviour().opus.tunnels.dial(to.id);
         // Between two homes, a dial back would only open a second circuit.
         if !to.is_behind_router() || self.ctx.hint.router().is_none() {
             self.ctx.site_command(opus_site::Command::DialBack {
@@ -176,18 +171,6 @@ impl PathControl<'_> {
                 replica: to.id,
             });
         }
-    }
-
-    /// Opens the substream of a tunnel of version 2, or of version 1, on the best connection.
-    pub(crate) fn open_older(&mut self, peer: NodeId, is_legacy: bool) -> Option<Requested> {
-        let (best, _) = self.streams().connections(peer).next()?;
-        let opus = &mut self.ctx.behaviour().opus;
-        let streams = if is_legacy {
-            &mut opus.tunnels
-        } else {
-            &mut opus.tunnels_2
-        };
-        Some(streams.open_on(peer, best))
     }
 
     /// Takes the receiver of inbound surveys; `None` after the first call.
@@ -245,7 +228,7 @@ impl PathControl<'_> {
         for action in actions {
             match action {
                 PathAction::Open(slot, on) => {
-                    let streams = &mut self.ctx.behaviour().opus.tunnels_3;
+                    let streams = &mut self.ctx.behaviour().opus.tunnels;
                     opening.push((slot, on, streams.open_on(peer, on.id)));
                 }
                 PathAction::Search => self.search(peer),
@@ -472,7 +455,7 @@ impl PathControl<'_> {
     }
 
     fn streams(&self) -> &streams::Behaviour {
-        &self.ctx.swarm.behaviour().opus.tunnels_3
+        &self.ctx.swarm.behaviour().opus.tunnels
     }
 }
 

@@ -29,6 +29,7 @@ mod permits;
 mod replicas;
 mod stores;
 mod tunnels;
+mod wires;
 
 /// How long `doctor` reports a connection limit after it was reached.
 const LIMIT_AGE_MAX: Duration = Duration::from_secs(600);
@@ -162,6 +163,8 @@ fn network_checks(core: &mut Core, gatekeeper: Option<&Gatekeeper>) -> Vec<Check
         overlays::check(core),
         limits,
     ];
+    // First, because it explains missing peers.
+    checks.splice(..0, wires::check(core, gatekeeper));
     checks.extend(capacity::check(core));
     checks.extend([delivery::delivery(core), delivery::uplink(core)]);
     checks.extend(replicas::check(core));

@@ -13,6 +13,7 @@ use opus_member::{
     Admission, MachineRecord, MachineState, Membership, RosterGossip, Statement, StatementError,
     names::{self, PeerChoice},
 };
+use opus_transport::net::greeting;
 use tokio::time::{sleep, timeout};
 
 use super::{ctx::ServiceCtx, network};
@@ -243,7 +244,7 @@ fn line(
     let is_present = core
         .roster()
         .is_some_and(|roster| roster.is_online(core.now(), node));
-    let stated = peer.and_then(|peer| peer.version.strip_prefix("opus-node/"));
+    let stated = peer.and_then(|peer| greeting::version_of(&peer.version));
     let own = is_me.then_some(env!("CARGO_PKG_VERSION"));
 
     let mut line = MachineLine::default();
@@ -261,8 +262,11 @@ fn line(
         });
     }
 
-    line.older = record.description.is_none() && !is_me;
     line.version = own.or(stated).map(str::to_owned);
+    if let Some((_, other)) = core.other_wires().find(|(other, _)| *other == node) {
+        (line.older, line.newer) = (!other.is_newer, other.is_newer);
+        (line.online, line.version) = (false, other.version.clone());
+    }
     if let Some(description) = record.description {
         line.host = description.host.filter(|_| record.name.is_none());
         line.version.get_or_insert(description.version);

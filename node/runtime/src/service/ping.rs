@@ -1,6 +1,6 @@
 //! `node.ping`: a fresh measurement of the path to one node.
 //!
-//! It times the negotiation of substreams, which nodes of all versions answer on any connection.
+//! It times the negotiation of substreams, which nodes answer on any connection.
 //! The probe never uses circuits, and libp2p's ping runs only at its own interval.
 
 use std::time::Duration;
@@ -128,11 +128,9 @@ async fn sample(handle: &Handle, node: NodeId) -> Result<Option<(SurveyPath, Dur
     let (start, Some((path, opening))) = opening.await? else {
         return Ok(None);
     };
-    let Ok(Ok(stream)) = timeout(SAMPLE_TIMEOUT, opening).await else {
+    let Ok(Ok(_stream)) = timeout(SAMPLE_TIMEOUT, opening).await else {
         handle.order(move |core| drop(core.paths().apply(node, vec![PathAction::Check])));
         return Ok(None);
     };
-    // A released node refuses the protocol, and a refused one is proposed a second time.
-    let trips = if stream.is_some() { 1 } else { 2 };
-    Ok(Some((path, handle.clock().now().since(start) / trips)))
+    Ok(Some((path, handle.clock().now().since(start))))
 }

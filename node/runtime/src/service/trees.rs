@@ -45,7 +45,6 @@ pub(super) async fn tree(ctx: &ServiceCtx, role: Role, app: &str) -> Result<Over
 const fn state_name(state: ReportState) -> &'static str {
     match state {
         ReportState::Reported => "reported",
-        ReportState::Older => "older",
         ReportState::Silent => "silent",
         ReportState::Unasked => "unasked",
     }

@@ -36,8 +36,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// too.
 const EAGER_TIME: Duration = Duration::from_secs(60);
 const LAZY_LOOKS: u32 = 50;
-/// Time after which a peer without the protocol is asked again.
-const UNSUPPORTED_TIME: Duration = Duration::from_secs(5);
 /// A link ends after this time without a request.
 const IDLE_TIME: Duration = Duration::from_secs(45);
 const TICK: Duration = Duration::from_millis(500);
@@ -127,14 +125,9 @@ impl Links {
 impl LaneLink {
     async fn run(mut self) {
         while self.used_at.elapsed() < IDLE_TIME {
-            let opened = tokio::select! {
-                opened = open(self.handle.clone(), self.peer) => opened,
-                () = self.refuse(OPEN_PATIENCE, LinkError::NotSent) => break,
-            };
-            let Some(substream) = opened else {
-                let refusing = self.refuse(Duration::ZERO, LinkError::Unsupported);
-                timeout(UNSUPPORTED_TIME, refusing).await.ok();
-                continue;
+            let substream = tokio::select! {
+                substream = open(self.handle.clone(), self.peer) => substream,
+                () = self.refuse(OPEN_PATIENCE) => break,
             };
 
             let opened_at = Instant::now();
@@ -148,15 +141,15 @@ impl LaneLink {
         }
 
         self.requests.close();
-        self.refuse(Duration::ZERO, LinkError::NotSent).await;
+        self.refuse(Duration::ZERO).await;
     }
 
     /// After `patience`, fails all requests. Returns when the link is unused.
-    async fn refuse(&mut self, patience: Duration, error: LinkError) {
+    async fn refuse(&mut self, patience: Duration) {
         sleep(patience).await;
         while let Ok(Some(request)) = timeout(IDLE_TIME, self.requests.recv()).await {
             self.used_at = Instant::now();
-            drop(request.reply.send(Err(error)));
+            drop(request.reply.send(Err(LinkError::NotSent)));
         }
     }
 
@@ -271,10 +264,11 @@ async fn is_direct(handle: &Handle, peer: NodeId) -> bool {
     handle.ask(move |core| core.paths().is_direct(peer)).await == Ok(true)
 }
 
-/// Tries until it succeeds. `None`: the peer lacks the protocol.
-async fn open(handle: Handle, peer: NodeId) -> Option<OpenSubstream> {
+/// Tries until it succeeds.
+async fn open(handle: Handle, peer: NodeId) -> OpenSubstream {
     let begun_at = Instant::now();
-    for look in 0_u32.. {
+    let mut look = 0_u32;
+    loop {
         let may_dial = begun_at.elapsed() < EAGER_TIME || look.is_multiple_of(LAZY_LOOKS);
         let opening = handle.ask(move |core| {
             let opening = core.paths().open_store_link(peer);
@@ -288,13 +282,13 @@ async fn open(handle: Handle, peer: NodeId) -> Option<OpenSubstream> {
         if let Ok(Some((carrier, opening))) = opening.await {
             let is_relayed = carrier == Carrier::Circuit;
             match timeout(OPEN_TIMEOUT, opening).await {
-                Ok(Ok(socket)) => return socket.map(|socket| OpenSubstream { socket, is_relayed }),
+                Ok(Ok(socket)) => return OpenSubstream { socket, is_relayed },
                 Ok(Err(_)) | Err(_) => handle.order(move |core| core.paths().check(peer)),
             }
         }
         sleep(POLL_INTERVAL).await;
+        look = look.wrapping_add(1);
     }
-    None
 }
 
 #[cfg(test)]

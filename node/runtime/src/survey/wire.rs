@@ -52,8 +52,6 @@ pub(crate) enum ReportState {
     /// The member itself.
     #[serde(rename = "r")]
     Reported,
-    /// A neighbour, because the member lacks this protocol.
-    Older,
     /// A neighbour, because the member did not reply.
     Silent,
     /// A descendant's path to the root.

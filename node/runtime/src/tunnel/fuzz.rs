@@ -7,16 +7,14 @@ use opus_tunnel::{Budget, Session, Side, Slot};
 
 use super::Target;
 
-/// Plays the input to both ends of a session, in both versions. Each must deliver only bytes that
-/// it received, and return all borrowed memory.
+/// Plays the input to both ends of a session. Each must deliver only bytes that it received, and
+/// return all borrowed memory.
 pub(crate) fn frames(bytes: &[u8]) -> bool {
     let budget = Budget::default();
     let whole = budget.loan().share();
     let mut is_valid = false;
     for side in [Side::Dialler, Side::Listener] {
-        let session = Session::new(Time::ZERO, side, None, &budget);
-        is_valid |= play(bytes, session, &[Slot::BULK]);
-        let session = Session::new(Time::ZERO, side, Some(1), &budget);
+        let session = Session::new(Time::ZERO, side, 1, &budget);
         is_valid |= play(bytes, session, &[Slot::URGENT, Slot::URGENT, Slot::BULK]);
     }
     assert_eq!(budget.loan().share(), whole);

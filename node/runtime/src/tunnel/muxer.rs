@@ -52,13 +52,8 @@ pub(super) type Acceptor = Box<dyn Fn(Channel, Opened) + Send + Sync>;
 pub(super) struct Closer(pub(super) Muxer);
 
 impl Muxer {
-    /// Creates a session of version 3, or without `id` of version 2. The dialler has no `acceptor`.
-    pub(super) fn new(
-        clock: Clock,
-        id: Option<u64>,
-        budget: &Budget,
-        acceptor: Option<Acceptor>,
-    ) -> Self {
+    /// Creates a session. The dialler has no `acceptor`.
+    pub(super) fn new(clock: Clock, id: u64, budget: &Budget, acceptor: Option<Acceptor>) -> Self {
         let side = if acceptor.is_some() {
             Side::Listener
         } else {

@@ -1,22 +1,21 @@
 //! The replica's end of a tunnel.
 
-use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
-use futures::{AsyncReadExt, FutureExt, StreamExt, stream::select};
+use futures::{AsyncReadExt, StreamExt};
 use libp2p::Stream;
 use opus_core::NodeId;
 use opus_places::{Claimant, Door};
 use opus_site::routes::Unreached;
-use opus_swarm::streams::Inbound;
 use opus_transport::{
     task::spawn,
     traffic::{Payload, SendReason},
 };
 use opus_tunnel::{HEADER, Hello, Opened, Side, Slot, Via, unknown_session};
-use tokio::{sync::watch, task::AbortHandle, time::timeout};
+use tokio::{sync::watch, time::timeout};
 
 use super::{
-    ClientOrigin, Tunnels, compat,
+    ClientOrigin, Tunnels,
     muxer::{Channel, Muxer},
     program,
     proxy::proxy,
@@ -24,7 +23,7 @@ use super::{
     substream, unordered,
 };
 
-/// Timeout for the hello of version 3, which may wait behind a full line.
+/// Timeout for the hello, which may wait behind a full line.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Substreams whose hello is awaited. Overflow: further ones wait in the swarm's queue.
 const HELLOS_MAX: usize = 2_048;
@@ -42,25 +41,16 @@ impl Drop for InboundSessions {
     }
 }
 
-/// The task of an older tunnel from one peer. It ends when this is dropped.
-struct InboundTunnel(AbortHandle);
-
-impl Drop for InboundTunnel {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
 /// Serves the tunnels of peers until dropped.
 pub async fn serve(tunnels: Tunnels) {
     let inbound = tunnels.handle().ask(|core| core.paths().take_inbound());
-    let Ok(Some([first, second, third])) = inbound.await else {
+    let Ok(Some(inbound)) = inbound.await else {
         return;
     };
     let _sessions = InboundSessions(Arc::clone(&tunnels.shared.sessions));
-    let current =
-        third.for_each_concurrent(HELLOS_MAX, |(peer, socket)| greet(&tunnels, peer, socket));
-    tokio::join!(current.boxed(), serve_older(&tunnels, first, second));
+    let greetings =
+        inbound.for_each_concurrent(HELLOS_MAX, |(peer, socket)| greet(&tunnels, peer, socket));
+    greetings.await;
 }
 
 /// Passes a substream to the session that its hello names.
@@ -102,36 +92,23 @@ async fn greet(tunnels: &Tunnels, peer: NodeId, mut socket: Stream) {
 }
 
 fn start_session(tunnels: &Tunnels, peer: NodeId, id: u64) -> Muxer {
-    let muxer = listener(tunnels.clone(), peer, Some(id));
+    let muxer = listener(tunnels.clone(), peer, id);
     let path = watch::Sender::new(Via::Waiting);
     tunnels
         .shared
         .sessions
         .insert(peer, &muxer, path.subscribe());
-    let handle = tunnels.handle().clone();
-    let session = muxer.clone();
-    spawn(async move { supervise(&handle, peer, session, &path).map(drop).await });
+    spawn(supervise(
+        tunnels.handle().clone(),
+        peer,
+        muxer.clone(),
+        path,
+    ));
     muxer
 }
 
-async fn serve_older(tunnels: &Tunnels, first: Inbound, second: Inbound) {
-    let mut inbound = select(first.map(|it| (it, true)), second.map(|it| (it, false))).boxed();
-    let mut open: BTreeMap<(NodeId, bool), InboundTunnel> = BTreeMap::new();
-    while let Some(((peer, socket), is_legacy)) = inbound.next().await {
-        let task = if is_legacy {
-            compat::serve_tunnel(tunnels.clone(), peer, socket).boxed()
-        } else {
-            substream::run_alone(listener(tunnels.clone(), peer, None), socket).boxed()
-        };
-        open.retain(|_, tunnel| !tunnel.0.is_finished());
-        // A peer has one tunnel, so a new one replaces its broken predecessor.
-        let task = InboundTunnel(tokio::spawn(task).abort_handle());
-        open.insert((peer, is_legacy), task);
-    }
-}
-
 /// Creates the end of a session that connects each channel to a local replica.
-fn listener(tunnels: Tunnels, peer: NodeId, id: Option<u64>) -> Muxer {
+fn listener(tunnels: Tunnels, peer: NodeId, id: u64) -> Muxer {
     let clock = tunnels.handle().clock();
     let budget = tunnels.clients().budget.clone();
     let on_open = move |channel: Channel, opened: Opened| {

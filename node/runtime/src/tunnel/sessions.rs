@@ -1,4 +1,4 @@
-//! The node's sessions of version 3, and the task that keeps each of them on a path.
+//! The node's sessions, and the task that keeps each of them on a path.
 
 use std::{
     collections::BTreeMap,
@@ -31,9 +31,6 @@ struct RunningSession {
     path: watch::Receiver<Via>,
 }
 
-/// The peer has only older versions of the protocol.
-pub(super) struct Unsupported;
-
 impl Sessions {
     /// Adds a session, and ends its predecessor, which the peer has lost.
     pub(super) fn insert(&self, peer: NodeId, muxer: &Muxer, path: watch::Receiver<Via>) {
@@ -46,7 +43,7 @@ impl Sessions {
 
     pub(super) fn get(&self, peer: NodeId, side: Side, id: u64) -> Option<Muxer> {
         let muxer = self.running().get(&(peer, side))?.closer.0.clone();
-        let is_it = muxer.with(|session| session.id() == Some(id) && session.end().is_none());
+        let is_it = muxer.with(|session| session.id() == id && session.end().is_none());
         is_it.then_some(muxer)
     }
 
@@ -86,11 +83,11 @@ impl Sessions {
 
 /// Carries out the decisions of [`Paths`] until the session ends, and publishes its path.
 pub(super) async fn supervise(
-    handle: &Handle,
+    handle: Handle,
     peer: NodeId,
     muxer: Muxer,
-    path: &watch::Sender<Via>,
-) -> Result<(), Unsupported> {
+    path: watch::Sender<Via>,
+) {
     let _closer = Closer(muxer.clone());
     let mut paths = Paths::default();
     let mut opening = FuturesUnordered::new();
@@ -131,26 +128,18 @@ pub(super) async fn supervise(
             () = muxer.changed() => continue,
             () = sleep(paths.interval(muxer.now())) => continue,
         };
-        match socket {
-            Ok(Some(socket)) => {
-                if let Some(attachment) =
-                    muxer.with(|it| paths.on_opened(muxer.now(), it, slot, on))
-                {
-                    spawn(unordered::run_with(
-                        handle.traffic().clone(),
-                        muxer.clone(),
-                        attachment,
-                        socket,
-                    ));
-                }
-            }
-            Ok(None) => {
-                muxer.with(|session| session.close(Cut::Restarted));
-                return Err(Unsupported);
-            }
-            // The connection has closed, or is too slow.
-            Err(_) => {}
+        // Without a socket, the connection has closed, or is too slow.
+        if let Ok(socket) = socket
+            && let Some(attachment) =
+                muxer.with(|session| paths.on_opened(muxer.now(), session, slot, on))
+        {
+            let traffic = handle.traffic().clone();
+            spawn(unordered::run_with(
+                traffic,
+                muxer.clone(),
+                attachment,
+                socket,
+            ));
         }
     }
-    Ok(())
 }

@@ -4,7 +4,7 @@ use std::{
     future::poll_fn,
     io,
     ops::Range,
-    pin::{Pin, pin},
+    pin::Pin,
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -14,15 +14,13 @@ use futures::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use opus_tunnel::{Slot, SubstreamId};
 use tokio::{task::coop, time::timeout};
 
-use super::muxer::{Closer, Muxer};
+use super::muxer::Muxer;
 
 /// Size of one read, bytes: on the bulk lane, and on other substreams.
 const READ_BYTES_BULK: usize = 128 << 10;
 const READ_BYTES: usize = 4 << 10;
 /// Time for the last frames of a substream to reach the peer.
 const FAREWELL_TIME: Duration = Duration::from_secs(2);
-/// Interval of the housekeeping in version 2.
-const TICK: Duration = Duration::from_secs(1);
 
 /// Carries frames until the substream ends or is replaced, or the session ends.
 pub(super) async fn run(
@@ -54,16 +52,6 @@ pub(super) async fn run(
     });
     if let Some(last) = last.filter(|last| !last.is_empty()) {
         finish(driver.socket, &[driver.output, last].concat()).await;
-    }
-}
-
-/// Runs a session of version 2. When this ends or is dropped, all channels are cut.
-pub(super) async fn run_alone(muxer: Muxer, socket: impl AsyncRead + AsyncWrite + Unpin) {
-    let _closer = Closer(muxer.clone());
-    let substream = muxer.with(|session| session.attach(Slot::BULK, true));
-    let mut running = pin!(run(muxer.clone(), substream, socket));
-    while timeout(TICK, &mut running).await.is_err() {
-        muxer.with(|session| session.tick(muxer.now()));
     }
 }
 

@@ -25,11 +25,10 @@ use super::{
     addr::peer_of,
     book::{AddressBook, AddressSource},
     corrected::{BestListeners, BoundedPunches, BoundedRelay, Corrected, DirectedTests, QuicFirst},
-    limits,
+    greeting, limits,
     peers::{self, MeshConfig},
     protocols::{
         DIRECT_PROTOCOL, GATEWAY_PROTOCOL, STATE_PROTOCOL, SURVEY_PROTOCOL, TUNNEL_PROTOCOL,
-        TUNNEL_PROTOCOL_2, TUNNEL_PROTOCOL_3,
     },
     transport::Guard,
     twins,
@@ -99,8 +98,6 @@ pub struct Reach {
     /// Tests whether this node can be dialled, and dials others for their tests. Version 1, because
     /// the client of version 2 tests each address once and never again.
     pub autonat: Optional<Corrected<DirectedTests>>,
-    /// Serves earlier releases, whose clients support only version 2.
-    autonat_v2: Optional<autonat::v2::server::Behaviour<opus_core::Rng>>,
     relay_client: Optional<Corrected<QuicFirst>>,
     /// Enabled while this node is verified as public.
     pub relay_server: Optional<Corrected<BoundedRelay>>,
@@ -132,10 +129,6 @@ pub struct Opus {
     pub roster: Toggle<opus_swarm::Behaviour<RosterGossip>>,
     /// Tunnels from clients to service replicas.
     pub tunnels: streams::Behaviour,
-    /// Tunnels of version 2.
-    pub tunnels_2: streams::Behaviour,
-    /// Tunnels of version 3.
-    pub tunnels_3: streams::Behaviour,
     /// Messages to one member of a group.
     pub direct: streams::Behaviour,
     /// Requests for the tree of an overlay.
@@ -153,8 +146,8 @@ const DIAL_BACKS_PER_S: usize = 5;
 /// because opening a substream costs three times as much as the heartbeat.
 const DICAST_LINGER: Duration = Duration::from_secs(7);
 
-/// Substreams of a tunnel session: two lanes, and the stripes of released nodes.
-const SESSION_SUBSTREAMS: u32 = 50;
+/// Substreams of a tunnel session: two lanes, and queries that measure a connection every 400 ms.
+const SESSION_SUBSTREAMS: u32 = 12;
 /// Substreams of surveys: one for each overlay.
 const SURVEY_SUBSTREAMS: u32 = 64;
 /// Substreams of gateways: one for each report, with room for those that a pause has delayed.
@@ -236,11 +229,6 @@ impl NetOptions {
             idle_timeout: Duration::from_secs(15),
             identify_interval: Duration::from_secs(300),
         }
-    }
-
-    /// The protocol version sent in identify. Peers with a different one are disconnected.
-    pub fn protocol_version(&self) -> String {
-        format!("/opus/{}/1", self.network)
     }
 }
 
@@ -335,7 +323,7 @@ impl Behaviour {
                 rand::Rng::next_u64(&mut rng("instance")),
             ),
         };
-        let reach = reach_of(me, options, guard, relay_client, seed);
+        let reach = reach_of(me, options, guard, relay_client);
         let roster = machines.roster;
         let roster =
             roster.map(|roster| opus_swarm::Behaviour::new(roster, clock, swarm.direct_only()));
@@ -350,9 +338,7 @@ impl Behaviour {
             fetch: opus_swarm::Behaviour::new(machines.fetch, clock, swarm),
             spread: spread_of(swarm, clock, rng("spread")),
             roster: roster.into(),
-            tunnels: streams::Behaviour::new(TUNNEL_PROTOCOL, local).passive(),
-            tunnels_2: streams::Behaviour::new(TUNNEL_PROTOCOL_2, local).passive(),
-            tunnels_3: streams::Behaviour::new(TUNNEL_PROTOCOL_3, local)
+            tunnels: streams::Behaviour::new(TUNNEL_PROTOCOL, local)
                 .with_substreams(SESSION_SUBSTREAMS),
             direct: streams::Behaviour::new(DIRECT_PROTOCOL, local),
             gateways: streams::Behaviour::new(GATEWAY_PROTOCOL, local)
@@ -407,7 +393,6 @@ fn reach_of(
     options: &NetOptions,
     guard: &Guard,
     relay_client: Option<relay::client::Behaviour>,
-    seed: &Seed,
 ) -> Reach {
     Reach {
         kad: options
@@ -417,11 +402,6 @@ fn reach_of(
         mdns: options.mdns.then(|| local_discovery(me)).flatten().into(),
         autonat: (options.autonat_client || options.autonat_server)
             .then(|| Quiet::new(autonat_of(me, options, guard)))
-            .into(),
-        autonat_v2: options
-            .autonat_server
-            .then(|| autonat::v2::server::Behaviour::new(seed.derive("autonat-server", 0).rng()))
-            .map(Quiet::new)
             .into(),
         // libp2p would keep each circuit open for good, unless three punches fail.
         dcutr: relay_client
@@ -496,13 +476,16 @@ fn circuit_relay(me: PeerId) -> Corrected<BoundedRelay> {
 }
 
 fn identify_of(keypair: &identity::Keypair, options: &NetOptions) -> Corrected<BestListeners> {
-    let config = identify::Config::new(options.protocol_version(), keypair.public())
-        .with_agent_version(format!("opus-node/{}", env!("CARGO_PKG_VERSION")))
-        .with_interval(options.identify_interval)
-        .with_push_listen_addr_updates(true)
-        // The address book keeps addresses, filtered; identify's own cache would bypass it.
-        .with_cache_size(0)
-        .with_hide_listen_addrs(options.hide_listen_addresses);
+    let config = identify::Config::new(
+        greeting::protocol_version(&options.network),
+        keypair.public(),
+    )
+    .with_agent_version(greeting::AGENT.to_owned())
+    .with_interval(options.identify_interval)
+    .with_push_listen_addr_updates(true)
+    // The address book keeps addresses, filtered; identify's own cache would bypass it.
+    .with_cache_size(0)
+    .with_hide_listen_addrs(options.hide_listen_addresses);
     Corrected::new(identify::Behaviour::new(config), BestListeners::default())
 }
 
@@ -511,8 +494,8 @@ fn kademlia(
     network: &str,
     mode: Option<kad::Mode>,
 ) -> kad::Behaviour<kad::store::MemoryStore> {
-    let name = StreamProtocol::try_from_owned(format!("/opus/{network}/kad/1"))
-        .unwrap_or(StreamProtocol::new("/opus/kad/1"));
+    let name = format!("{}/{network}", opus_core::protocol!("kad"));
+    let name = StreamProtocol::try_from_owned(name).expect("it begins with a slash");
     let mut config = kad::Config::new(name);
     config
         .set_kbucket_inserts(kad::BucketInserts::Manual)

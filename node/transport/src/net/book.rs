@@ -19,7 +19,7 @@ const ADDRESSES_MAX: usize = 8;
 /// Wait after the first failed dial; doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Maximum backoff between the mesh's dials to one peer.
-const BACKOFF_MAX: Duration = Duration::from_secs(60);
+pub const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// Maximum backoff for a configured peer. It may be the only way into the network, and users expect
 /// recovery within 30 s of its return.
 const BACKOFF_CONFIGURED_MAX: Duration = Duration::from_secs(8);
@@ -271,7 +271,7 @@ impl AddressBook {
         }
     }
 
-    /// Applies the maximum backoff to a peer of another network.
+    /// Applies the maximum backoff to a peer of another network or wire.
     pub fn back_off_fully(&mut self, now: Time, peer: &PeerId) {
         if let Some(entry) = self.entries.get_mut(peer) {
             entry.retry_at = now + BACKOFF_MAX;

@@ -12,8 +12,8 @@ use libp2p::{
         transport::{ListenerId, PortUse},
     },
     swarm::{
-        ConnectionDenied, ConnectionId, ExpiredListenAddr, FromSwarm, NetworkBehaviour,
-        NewListenAddr, THandler, THandlerInEvent, THandlerOutEvent, ToSwarm,
+        ConnectionDenied, ConnectionHandler, ConnectionId, ExpiredListenAddr, FromSwarm,
+        NetworkBehaviour, NewListenAddr, THandler, THandlerInEvent, THandlerOutEvent, ToSwarm,
     },
 };
 
@@ -35,6 +35,12 @@ type Output<B> = ToSwarm<<B as NetworkBehaviour>::ToSwarm, THandlerInEvent<B>>;
 pub trait Correction: 'static {
     /// The behaviour.
     type Inner: NetworkBehaviour;
+    /// The behaviour's handler, or a wrapper of it.
+    type Handler: From<THandler<Self::Inner>>
+        + ConnectionHandler<
+            FromBehaviour = THandlerInEvent<Self::Inner>,
+            ToBehaviour = THandlerOutEvent<Self::Inner>,
+        >;
 
     /// Whether the behaviour receives an event of the swarm.
     fn passes_event(&mut self, inner: &mut Self::Inner, event: FromSwarm<'_>) -> bool;
@@ -104,7 +110,7 @@ impl<C: Correction> DerefMut for Corrected<C> {
 }
 
 impl<C: Correction> NetworkBehaviour for Corrected<C> {
-    type ConnectionHandler = THandler<C::Inner>;
+    type ConnectionHandler = C::Handler;
     type ToSwarm = <C::Inner as NetworkBehaviour>::ToSwarm;
 
     fn handle_pending_inbound_connection(
@@ -124,12 +130,14 @@ impl<C: Correction> NetworkBehaviour for Corrected<C> {
         local: &Multiaddr,
         remote: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        self.inner.handle_established_inbound_connection(
-            id,
-            peer,
-            local,
-            &C::inbound_address(peer, remote),
-        )
+        self.inner
+            .handle_established_inbound_connection(
+                id,
+                peer,
+                local,
+                &C::inbound_address(peer, remote),
+            )
+            .map(Into::into)
     }
 
     fn handle_pending_outbound_connection(
@@ -153,6 +161,7 @@ impl<C: Correction> NetworkBehaviour for Corrected<C> {
     ) -> Result<THandler<Self>, ConnectionDenied> {
         self.inner
             .handle_established_outbound_connection(id, peer, address, role, port)
+            .map(Into::into)
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {

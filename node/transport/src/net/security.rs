@@ -2,7 +2,7 @@
 //!
 //! With AES instructions, TLS takes a third of the processor time of Noise for each byte. However,
 //! its handshake is a round trip longer and about 1 kB larger. It is therefore used only if both
-//! ends have these instructions and a fast link. Released nodes decline it, and get Noise.
+//! ends have these instructions and a fast link.
 
 use std::io;
 

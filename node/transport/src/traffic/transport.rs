@@ -39,9 +39,7 @@ use crate::net::{
     expiry::LocalExpiry,
     keep::LIVENESS_PROTOCOL,
     layers,
-    protocols::{
-        DIRECT_PROTOCOL, STATE_PROTOCOL, TUNNEL_PROTOCOL, TUNNEL_PROTOCOL_2, TUNNEL_PROTOCOL_3,
-    },
+    protocols::{DIRECT_PROTOCOL, STATE_PROTOCOL, TUNNEL_PROTOCOL},
 };
 
 /// Longest write of `fetch` that is a request, and not a part of a program.
@@ -158,10 +156,8 @@ impl StreamKind {
             (relay::STOP_PROTOCOL_NAME, relay::HOP_PROTOCOL_NAME)
         };
         match str::from_utf8(protocol) {
-            Ok(frames::PROTOCOL | frames::STRIPE_PROTOCOL) => Self::Frames,
-            Ok(TUNNEL_PROTOCOL | TUNNEL_PROTOCOL_2 | TUNNEL_PROTOCOL_3 | DIRECT_PROTOCOL) => {
-                Self::Tunnel
-            }
+            Ok(frames::PROTOCOL) => Self::Frames,
+            Ok(TUNNEL_PROTOCOL | DIRECT_PROTOCOL) => Self::Tunnel,
             Ok(Fetch::PROTOCOL | Spread::PROTOCOL) => Self::Fetch,
             Ok(STATE_PROTOCOL) => Self::Store,
             Ok(name) if name == circuit.as_ref() => Self::Circuit,
@@ -431,11 +427,11 @@ mod tests {
         let cases: [(&[&str], bool, StreamKind); 7] = [
             (&[HEADER, "na"], true, undecided),
             (
-                &[HEADER, "/opus/frames/1", "/opus/tunnel/1"],
+                &[HEADER, frames::PROTOCOL, TUNNEL_PROTOCOL],
                 false,
                 StreamKind::Frames,
             ),
-            (&["/opus/fetch/1"], true, StreamKind::Fetch),
+            (&[Fetch::PROTOCOL], true, StreamKind::Fetch),
             (&[HOP], true, StreamKind::Circuit),
             (&[HEADER, STOP], false, StreamKind::Circuit),
             // This node's own circuits, through another relay.

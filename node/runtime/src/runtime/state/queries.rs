@@ -28,6 +28,7 @@ use crate::runtime::{
     directory::DirectoryCounts,
     health::HealthProblem,
     leases::LeaseUpdate,
+    other_wires::OtherWire,
     peers::{ConnectedPeer, PeerRow},
     prices::PriceSettings,
 };
@@ -108,6 +109,11 @@ impl Core {
     /// fails at the start is reported immediately, because it is probably wrong.
     pub fn health_problem(&self) -> Option<HealthProblem> {
         self.health.problem(&self.ctx)
+    }
+
+    /// The peers that were recently turned away for their wire.
+    pub fn other_wires(&self) -> impl Iterator<Item = (NodeId, &OtherWire)> {
+        self.health.other_wires(self.now())
     }
 
     /// The overlays in which local programs have lacked a path to the root for too long.

@@ -8,17 +8,20 @@ use libp2p::{
     mdns, ping, relay,
     swarm::{ConnectionId, DialError, SwarmEvent},
 };
-use opus_core::Machine;
+use opus_core::{Machine, wire};
 use opus_dicast::{Command, Dicast};
 use opus_swarm::frames;
 use opus_transport::net::{
     BehaviourEvent, ControlEvent, LinksEvent, OpusEvent, ReachEvent,
     addr::{self, ip_of, is_global, is_relayed},
     book::AddressSource,
+    greeting::Greeting,
 };
 
 use super::Core;
-use crate::runtime::{ctx::COMMAND_ID, event_log::Level, peers::PeerConnection, successor};
+use crate::runtime::{
+    OtherWire, ctx::COMMAND_ID, event_log::Level, peers::PeerConnection, successor,
+};
 
 /// Maximum number of addresses taken from one identify message.
 const IDENTIFY_ADDRESSES_MAX: usize = 8;
@@ -177,8 +180,6 @@ impl Core {
                     }
                 }
                 OpusEvent::Tunnels(never)
-                | OpusEvent::Tunnels2(never)
-                | OpusEvent::Tunnels3(never)
                 | OpusEvent::Survey(never)
                 | OpusEvent::Gateways(never)
                 | OpusEvent::Direct(never) => match never {},
@@ -246,7 +247,6 @@ impl Core {
                 }
             }
             ReachEvent::Mdns(mdns::Event::Expired(_))
-            | ReachEvent::AutonatV2(_)
             | ReachEvent::RelayClient(_)
             | ReachEvent::RelayServer(_) => {}
         }
@@ -261,24 +261,10 @@ impl Core {
         else {
             return;
         };
-        if info.protocol_version != self.ctx.options.protocol_version() {
-            let theirs: String = info.protocol_version.chars().take(64).collect();
-            let link = self.ctx.peers.get(&peer_id);
-            let end = link.and_then(|link| link.connections.values().next());
-            let address = end.map(|end| end.address.clone());
-            self.health.on_other_network(&self.ctx, address, &theirs);
-            self.ctx.log.record(
-                Level::Debug,
-                "peer",
-                format!("{peer_id} belongs to another network ({theirs:?}); disconnected"),
-            );
-            let now = self.ctx.now();
-            self.ctx.book_mut().back_off_fully(now, &peer_id);
-            if self.ctx.swarm.disconnect_peer_id(peer_id).is_err() {
-                tracing::debug!(%peer_id, "already disconnected");
-            }
+        if !self.admits(peer_id, &info) {
             return;
         }
+
         let supports_kad = self.ctx.behaviour().reach.kad.as_ref().is_some_and(|kad| {
             info.protocols
                 .iter()
@@ -302,7 +288,7 @@ impl Core {
                 }
             }
         }
-        // Their order is random, and earlier releases send those of all interfaces.
+        // Their order is random, and a peer may send more than are taken.
         let mut addresses = info.listen_addrs;
         addresses.sort_by_key(|at| (!is_global(at), ip_of(at).is_some_and(addr::is_link_local)));
         for address in addresses.iter().take(IDENTIFY_ADDRESSES_MAX) {
@@ -318,6 +304,31 @@ impl Core {
         if link.is_some_and(|link| !std::mem::replace(&mut link.supports_dicast, true)) {
             self.on_neighbour(&peer_id);
         }
+    }
+
+    /// Whether a peer has this node's network and wire. Any other is disconnected, and not banned.
+    fn admits(&mut self, peer: PeerId, info: &identify::Info) -> bool {
+        let theirs = Greeting::parse(&info.protocol_version);
+        match theirs.wire {
+            Some(number) if theirs.network == self.ctx.options.network => {
+                if number == wire::NUMBER {
+                    self.health.on_same_wire(peer);
+                    return true;
+                }
+                let other = OtherWire::new(number, &info.agent_version);
+                self.health.on_other_wire(&self.ctx, peer, other);
+            }
+            Some(_) | None => self
+                .health
+                .on_other_network(&self.ctx, peer, theirs.network),
+        }
+
+        let now = self.ctx.now();
+        self.ctx.book_mut().back_off_fully(now, &peer);
+        if self.ctx.swarm.disconnect_peer_id(peer).is_err() {
+            tracing::debug!(%peer, "already disconnected");
+        }
+        false
     }
 
     fn add_to_kademlia(&mut self, peer: PeerId, address: &Multiaddr) {

@@ -177,7 +177,6 @@ impl ProgramSender {
         sent.map_err(|error| {
             let msg = error.to_string();
             match error {
-                DirectError::Unsupported => Fault::new(Code::Unsupported, msg),
                 DirectError::Unreachable => {
                     Fault::new(Code::Unavailable, msg).retry_ms(DIRECT_RETRY_MS)
                 }

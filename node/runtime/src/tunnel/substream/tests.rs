@@ -1,12 +1,13 @@
-//! Two sessions of version 2 over an in-memory connection.
+//! Two sessions whose lanes are in-memory connections.
 
+use futures::future::join_all;
 use opus_core::{OverlayId, Seed};
 use opus_swarm::Clock;
 use opus_transport::task::spawn;
-use opus_tunnel::Budget;
+use opus_tunnel::{Budget, HEADER, Hello};
 use rand::RngExt;
 use tokio::{
-    io::{AsyncWriteExt, DuplexStream, duplex},
+    io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex},
     sync::mpsc,
     task::JoinHandle,
     time::{sleep, timeout},
@@ -17,21 +18,48 @@ use super::*;
 use crate::tunnel::{
     Target, Unreached,
     end::{Chunk, End, Space},
-    muxer::{Acceptor, Channel},
+    muxer::{Acceptor, Channel, Closer},
 };
 
 const TARGET: Target = Target::first_of(OverlayId(7));
+const TICK: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 /// The credit of a new channel, bytes.
 const WINDOW_MIN: usize = 32 << 10;
 /// Opens channel 1 to [`TARGET`].
 const OPEN: [u8; 16] = [1, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 7];
 
-fn listen(socket: DuplexStream, budget: &Budget, accept: Acceptor) -> JoinHandle<()> {
-    spawn(run_alone(
-        Muxer::new(Clock::new(), None, budget, Some(accept)),
-        socket.compat(),
-    ))
+/// Runs a session on its substreams. When they end, or the task is aborted, all channels are cut.
+async fn drive(muxer: Muxer, lanes: Vec<(SubstreamId, DuplexStream)>) {
+    let _closer = Closer(muxer.clone());
+    let lanes = lanes.into_iter();
+    let mut running = join_all(lanes.map(|(id, socket)| run(muxer.clone(), id, socket.compat())));
+    while timeout(TICK, &mut running).await.is_err() {
+        muxer.with(|session| session.tick(muxer.now()));
+    }
+}
+
+fn listen(sockets: Vec<DuplexStream>, budget: &Budget, accept: Acceptor) -> JoinHandle<()> {
+    let muxer = Muxer::new(Clock::new(), 1, budget, Some(accept));
+    spawn(async move {
+        let mut lanes = Vec::new();
+        for mut socket in sockets {
+            let mut header = [0; HEADER];
+            socket.read_exact(&mut header).await.unwrap();
+            let id = muxer.with(|session| session.accept(Hello::decode(header).unwrap()));
+            lanes.push((id.unwrap(), socket));
+        }
+        drive(muxer, lanes).await;
+    })
+}
+
+/// The first bytes of a dialler's urgent lane.
+fn greeting() -> Vec<u8> {
+    let muxer = Muxer::new(Clock::new(), 1, &Budget::default(), None);
+    muxer.with(|session| {
+        let id = session.attach(Slot::URGENT, true);
+        session.transmit(muxer.now(), id).to_vec()
+    })
 }
 
 struct Pair {
@@ -43,15 +71,24 @@ struct Pair {
 
 impl Pair {
     fn new() -> Self {
-        // An odd size splits headers.
-        let ((near, far), budget) = (duplex(10_007), Budget::default());
+        let budget = Budget::default();
         let (opened, accepted) = mpsc::channel(64);
         let accept = move |channel: Channel, _| {
             channel.reply(Ok(()));
             opened.try_send(channel).unwrap();
         };
-        let dialler = Muxer::new(Clock::new(), None, &budget, None);
-        spawn(run_alone(dialler.clone(), near.compat()));
+        let dialler = Muxer::new(Clock::new(), 1, &budget, None);
+        let lanes = [Slot::URGENT, Slot::BULK].into_iter().map(|slot| {
+            // An odd size splits headers.
+            let (near, far) = duplex(10_007);
+            (
+                (dialler.with(|session| session.attach(slot, true)), near),
+                far,
+            )
+        });
+        let (near, far) = lanes.unzip();
+        spawn(drive(dialler.clone(), near));
+
         Self {
             dialler,
             accepted,
@@ -154,8 +191,8 @@ async fn invalid_frames_close_the_tunnel() {
         let (mut near, far) = duplex(1 << 20);
         let held = std::sync::Mutex::new(Vec::new());
         let accept = Box::new(move |channel, _| held.lock().unwrap().push(channel));
-        let listener = listen(far, &Budget::default(), accept);
-        let mut bytes = OPEN.to_vec();
+        let listener = listen(vec![far], &Budget::default(), accept);
+        let mut bytes = [&greeting()[..], &OPEN].concat();
         for _ in 0..8 {
             bytes.extend([rng.random_range(1..=8), 0, 0, 0, 0, 0, 0, 1]);
             bytes.extend(rng.random_range(0..3 * WINDOW_MIN as u64).to_be_bytes());
@@ -171,7 +208,8 @@ async fn invalid_frames_close_the_tunnel() {
 async fn peer_that_reads_no_replies_is_disconnected() {
     let (mut near, far) = duplex(1 << 16);
     let refuse = Box::new(|channel: Channel, _| channel.reply(Err(Unreached::Full)));
-    listen(far, &Budget::default(), refuse);
+    listen(vec![far], &Budget::default(), refuse);
+    near.write_all(&greeting()).await.unwrap();
     let opens = OPEN.repeat(1 << 19);
     assert!(near.write_all(&opens).await.is_err());
 }

@@ -75,6 +75,7 @@ impl Corrected<DirectedTests> {
 
 impl Correction for DirectedTests {
     type Inner = Behaviour;
+    type Handler = libp2p::swarm::THandler<Self::Inner>;
 
     #[expect(
         clippy::wildcard_enum_match_arm,

@@ -40,6 +40,7 @@ impl QuicFirst {
 
 impl Correction for QuicFirst {
     type Inner = relay::client::Behaviour;
+    type Handler = libp2p::swarm::THandler<Self::Inner>;
 
     fn passes_event(&mut self, inner: &mut Self::Inner, event: FromSwarm<'_>) -> bool {
         if let FromSwarm::ConnectionClosed(down) = event {

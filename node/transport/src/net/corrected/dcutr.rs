@@ -79,6 +79,7 @@ impl BoundedPunches {
 
 impl Correction for BoundedPunches {
     type Inner = dcutr::Behaviour;
+    type Handler = libp2p::swarm::THandler<Self::Inner>;
 
     fn passes_event(&mut self, inner: &mut Self::Inner, event: FromSwarm<'_>) -> bool {
         if let FromSwarm::NewExternalAddrCandidate(NewExternalAddrCandidate { addr }) = event {

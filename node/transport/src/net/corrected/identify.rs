@@ -8,6 +8,8 @@ use libp2p::{Multiaddr, core::ConnectedPoint, identify, swarm::FromSwarm};
 use super::{Correction, ShownListeners};
 use crate::net::addr::{Reach, Stack, ip_of, is_link_local, reach_of, relay_of};
 
+mod handler;
+
 /// As many addresses as a peer stores.
 const SENT_MAX: usize = 8;
 
@@ -55,6 +57,7 @@ impl BestListeners {
 
 impl Correction for BestListeners {
     type Inner = identify::Behaviour;
+    type Handler = handler::AskFirst;
 
     #[expect(
         clippy::wildcard_enum_match_arm,

@@ -126,6 +126,7 @@ impl Corrected<BoundedRelay> {
 
 impl Correction for BoundedRelay {
     type Inner = relay::Behaviour;
+    type Handler = libp2p::swarm::THandler<Self::Inner>;
 
     /// Hides relayed connections. The relay gives them a dummy handler, but sends each change of
     /// its status to all connections that it knows, and a dummy handler then panics.

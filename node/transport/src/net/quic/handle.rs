@@ -1,7 +1,6 @@
 //! What a QUIC connection offers beyond libp2p's substreams: timed streams, datagrams and counts.
 //!
 //! Each unidirectional stream and each datagram begins with one byte that names its [`Inbox`].
-//! Released nodes allow neither in their handshake.
 
 use std::{
     sync::{

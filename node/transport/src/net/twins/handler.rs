@@ -88,8 +88,7 @@ async fn reply(mut stream: Stream, instance: Arc<Instance>) -> io::Result<Option
     Ok(instance.is_twin(&token).then_some(Exchanged::Twin))
 }
 
-/// Applies the timeout. A failed exchange has no result: the peer runs an earlier release, or the
-/// connection is broken.
+/// Applies the timeout. A failed exchange has no result: its connection is broken.
 async fn bounded(
     exchange: impl Future<Output = io::Result<Option<Exchanged>>>,
 ) -> Option<Exchanged> {

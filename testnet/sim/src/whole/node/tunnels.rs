@@ -106,7 +106,7 @@ impl TunnelEnds {
                 end.session.detach(substream.id);
             }
             if self.defect == Some(PlantedDefect::NeverResumes) {
-                end.session.close(Cut::NotResumable);
+                end.session.close(Cut::NoPath);
             }
             end.run_tasks(now, &mut self.ctx);
         }
@@ -180,7 +180,7 @@ impl TunnelEnds {
     fn start(&mut self, now: Time, key: SessionKey, id: u64) {
         let end = SessionEnd {
             peer: key.peer,
-            session: Session::new(now, key.side, Some(id), &self.budget),
+            session: Session::new(now, key.side, id, &self.budget),
             paths: Paths::default(),
             substreams: BTreeMap::new(),
         };
@@ -195,9 +195,10 @@ impl TunnelEnds {
             Side::Listener
         };
         let key = SessionKey { peer, side };
-        let is_known = self.ends.get(&key).is_some_and(|end| {
-            end.session.id() == Some(hello.session) && end.session.end().is_none()
-        });
+        let is_known = self
+            .ends
+            .get(&key)
+            .is_some_and(|end| end.session.id() == hello.session && end.session.end().is_none());
         if !is_known {
             if !hello.is_new || side == Side::Dialler {
                 return self.ctx.send(peer, number, false, &unknown_session());
