@@ -1,8 +1,7 @@
 //! Reads and creates key files.
 
 use std::{
-    fs::{self, File},
-    io::{self, Write},
+    io,
     path::{Path, PathBuf},
 };
 
@@ -166,32 +165,12 @@ pub fn random_secret() -> Result<[u8; 32], KeyError> {
 /// Writes a secret to a new file of mode 0600. A crash leaves no partial file, and an existing file
 /// is never replaced. Errors: [`KeyError`].
 pub fn write_new(path: &Path, content: &[u8]) -> Result<(), KeyError> {
-    let mut fresh = path.as_os_str().to_owned();
-    fresh.push(format!(".{}.new", std::process::id()));
-    let fresh = PathBuf::from(fresh);
-    let mut options = crate::sys::private_file();
-    options.truncate(true);
-    let written = options.open(&fresh).and_then(|mut file| {
-        file.write_all(content)?;
-        file.sync_all()
-    });
-    let linked = written.and_then(|()| fs::hard_link(&fresh, path));
-    let removed = fs::remove_file(&fresh);
-    match linked {
-        Ok(()) => {}
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            return Err(KeyError::Exists {
-                path: path.to_owned(),
-            });
-        }
-        Err(error) => return Err(failed("write", path)(error)),
+    match crate::replace::create_file(path, content, 0o600) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(KeyError::Exists {
+            path: path.to_owned(),
+        }),
+        written => written.map_err(failed("write", path)),
     }
-    removed.map_err(failed("remove the temporary file of", path))?;
-    let directory = path
-        .parent()
-        .filter(|parent| !parent.as_os_str().is_empty());
-    let synced = File::open(directory.unwrap_or(Path::new("."))).and_then(|it| it.sync_all());
-    synced.map_err(failed("sync", path))
 }
 
 impl std::fmt::Debug for Key {
@@ -214,7 +193,10 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> KeyErr
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::{MetadataExt, PermissionsExt};
+    use std::{
+        fs,
+        os::unix::fs::{MetadataExt, PermissionsExt},
+    };
 
     use super::*;
 

@@ -3,8 +3,7 @@
 //! Names and formats are those of rustls-acme's `DirCache`, which earlier releases wrote.
 
 use std::{
-    fs,
-    io::{self, Write as _},
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -12,7 +11,6 @@ use data_encoding::BASE64URL_NOPAD;
 use opus_keys::sys;
 use opus_text::file::{self, check_regular};
 use sha2::{Digest as _, Sha256};
-use tempfile::NamedTempFile;
 
 use crate::PEM_BYTES_MAX;
 
@@ -75,12 +73,7 @@ impl KeyFile {
     /// Replaces the content, and returns once it is on disk.
     pub(crate) fn store(&self, bytes: &[u8]) -> io::Result<()> {
         sys::create_dir(&self.dir, 0o700)?;
-        let mut fresh = NamedTempFile::new_in(&self.dir)?;
-        fresh.write_all(bytes)?;
-        fresh.as_file().sync_all()?;
-
-        fresh.persist(self.dir.join(&self.name))?;
-        fs::File::open(&self.dir)?.sync_all()
+        opus_keys::replace_file(&self.dir.join(&self.name), bytes, 0o600)
     }
 }
 

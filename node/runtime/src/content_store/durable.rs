@@ -3,7 +3,6 @@
 use std::{fs, io};
 
 use opus_apps::{Content, Release};
-use opus_config::state;
 use opus_content::PieceDir;
 use opus_fetch::Digest;
 
@@ -23,6 +22,8 @@ pub(super) struct DurableReleases {
 
 impl DurableReleases {
     pub(super) fn open(dir: &PieceDir) -> Self {
+        opus_keys::remove_unfinished(dir.path());
+
         let stored = opus_text::file::read(&dir.path().join(FILE), FILE_BYTES_MAX);
         Self {
             synced: None,
@@ -69,11 +70,8 @@ impl DurableReleases {
         }
 
         if works && self.complete != Some(release) {
-            let path = dir.path().join(FILE);
-            let fresh = path.with_extension("new");
-            state::write(&fresh, &serde_json::to_vec(&release)?)?;
-            fs::rename(fresh, path)?;
-            state::sync_dir(dir.path())?;
+            let json = serde_json::to_vec(&release)?;
+            opus_keys::replace_file(&dir.path().join(FILE), &json, 0o600)?;
             self.replaced = self.complete.replace(release);
         }
         Ok(())

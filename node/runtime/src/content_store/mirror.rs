@@ -2,7 +2,6 @@
 
 use std::{fs, io, time::Duration};
 
-use opus_config::state;
 use opus_content::PieceDir;
 use opus_core::Time;
 use opus_fetch::Digest;
@@ -46,10 +45,7 @@ impl MirroredReleases {
         if choice.is_whole {
             dir.sync(served)?;
         }
-        let path = dir.path().join(FILE);
-        let fresh = path.with_extension("new");
-        state::write(&fresh, &serde_json::to_vec(record)?)?;
-        fs::rename(fresh, path)
+        opus_keys::replace_file(&dir.path().join(FILE), &serde_json::to_vec(record)?, 0o600)
     }
 }
 

@@ -5,7 +5,7 @@
 //! | `OVERLAY-GROUP.redb` | a copy |
 //! | `OVERLAY-GROUP.old` | a damaged or outdated one |
 //! | `OVERLAY-GROUP.moved` | nothing; the copy has moved here, and so is no backup |
-//! | `OVERLAY.spec` | the last spec with its table, which a released tool may since have dropped |
+//! | `OVERLAY.spec` | the last spec with its table, which a later spec may have dropped |
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -63,8 +63,11 @@ struct ListedFile {
 
 impl StoreFiles {
     pub(super) fn new(state: StateDir) -> Self {
+        let dir = state.path().join(STORES_DIR);
+        opus_keys::remove_unfinished(&dir);
+
         Self {
-            dir: state.path().join(STORES_DIR),
+            dir,
             state,
             reserved: Mutex::default(),
             outgrown: Mutex::default(),
@@ -251,9 +254,7 @@ impl StoreFiles {
             .filter(|(overlay, app)| saved.get(overlay) != Some(app))
         {
             state::create_dir(&self.dir)?;
-            let fresh = path(overlay).with_extension("new");
-            state::write(&fresh, &app.encode())?;
-            fs::rename(fresh, path(overlay))?;
+            opus_keys::replace_file(&path(overlay), &app.encode(), 0o600)?;
             lock(&self.saved).insert(*overlay, Arc::clone(app));
         }
         Ok(())

@@ -1,8 +1,7 @@
 //! The files and commands of systemd that an installation uses.
 
 use std::{
-    fs,
-    io::{self, Write},
+    fs, io,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
@@ -226,12 +225,8 @@ fn write(path: &Path, text: &str) -> Result<(), Failure> {
     let dir = path.parent().expect("units are in a directory");
     let write = || {
         opus_keys::sys::create_dir(dir, 0o755)?;
-        let mut file = tempfile::NamedTempFile::new_in(dir)?;
-        file.write_all(text.as_bytes())?;
-        file.as_file()
-            .set_permissions(opus_keys::sys::permissions(0o644))?;
-        file.as_file().sync_all()?;
-        file.persist(path).map(drop).map_err(|failed| failed.error)
+        opus_keys::replace_file(path, text.as_bytes(), 0o644)?;
+        fs::set_permissions(path, opus_keys::sys::permissions(0o644))
     };
     write().map_err(Failure::cannot("write", path))
 }

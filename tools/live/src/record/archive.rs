@@ -10,7 +10,7 @@
 use std::{
     collections::{BTreeMap, btree_map},
     fs::{self, File, TryLockError},
-    io::{self, Write},
+    io,
     path::{Path, PathBuf},
 };
 
@@ -22,8 +22,8 @@ use crate::{
     window::{Held, Snapshot},
 };
 
-/// The file that is being written, in the recording's directory.
-const TEMPORARY: &str = ".writing";
+/// A file that shows whether the recording's directory is writable.
+const PROBE: &str = ".writing";
 
 /// A failure to write the recording. The files that exist stay valid.
 #[derive(Debug, thiserror::Error)]
@@ -101,10 +101,15 @@ impl Archive {
             ));
         }
 
+        opus_keys::remove_unfinished(&self.dir);
         for name in fs::read_dir(&self.dir)? {
             let name = name?.file_name();
-            if let Some(name) = name.to_str().filter(|name| is_track_name(name))
-                && let Ok(journal) = Journal::open(&self.dir, name)
+            let Some(name) = name.to_str().filter(|name| is_track_name(name)) else {
+                continue;
+            };
+
+            opus_keys::remove_unfinished(&self.dir.join(name));
+            if let Ok(journal) = Journal::open(&self.dir, name)
                 && journal.len() > 0
             {
                 let written = None;
@@ -112,8 +117,8 @@ impl Archive {
                     .insert(name.to_owned(), Recorded { journal, written });
             }
         }
-        write(&self.dir, TEMPORARY, b"\n")?;
-        fs::remove_file(self.dir.join(TEMPORARY))?;
+        write(&self.dir, PROBE, b"\n")?;
+        fs::remove_file(self.dir.join(PROBE))?;
         self.lock = Some(lock);
         Ok(())
     }
@@ -202,13 +207,7 @@ fn write_playlist(dir: &Path, track: &str, journal: &Journal, ends: bool) -> io:
 }
 
 fn write(dir: &Path, name: &str, data: &[u8]) -> io::Result<()> {
-    let temporary = dir.join(TEMPORARY);
-    let written = File::create(&temporary).and_then(|mut file| {
-        file.write_all(data)?;
-        file.sync_data()?;
-        fs::rename(&temporary, dir.join(name))
-    });
-    written.inspect_err(|_| drop(fs::remove_file(&temporary)))
+    opus_keys::replace_file(&dir.join(name), data, 0o666)
 }
 
 fn remedy(error: &io::Error) -> &'static str {

@@ -68,24 +68,57 @@ fn segment_that_a_power_cut_has_emptied_is_written_again() {
 }
 
 #[cfg(target_os = "linux")]
-#[test]
-fn full_disk_is_named_and_the_recording_resumes() {
-    let dir = tempfile::tempdir().unwrap();
-    let (dir, mut archive) = (dir.path(), Archive::new(dir.path().into()));
+#[tokio::test]
+#[ignore = "needs namespaces"]
+async fn full_disk_is_named_and_the_recording_resumes() {
+    if !opus_harness::Namespaces::MOUNTS.enter().await {
+        return;
+    }
+
+    let parent = tempfile::tempdir().unwrap();
+    let mut mount = std::process::Command::new("mount");
+    mount.args(["-t", "tmpfs", "-o", "size=1M", "none"]);
+    assert!(mount.arg(parent.path()).status().unwrap().success());
+    let filler = parent.path().join("filler");
+    let fill = || fs::write(&filler, vec![0; 1 << 20]).unwrap_err();
+
+    let dir = &parent.path().join("recording");
+    let mut archive = Archive::new(dir.clone());
     archive.update(&snapshot(&[0], 0, false), false).unwrap();
-    let fill = || std::os::unix::fs::symlink("/dev/full", dir.join(".writing")).unwrap();
     fill();
     let error = archive
         .update(&snapshot(&[0, 1], 0, false), false)
         .unwrap_err();
     assert!(error.to_string().contains("the disk is full"), "{error}");
     assert_eq!(recorded(dir, "hi.m3u8"), "0");
+
+    fs::remove_file(&filler).unwrap();
     archive.update(&snapshot(&[1, 2], 0, false), false).unwrap();
     fill();
     archive
         .update(&snapshot(&[1, 2], 0, false), true)
         .unwrap_err();
     assert_eq!(recorded(dir, "hi.m3u8"), "0 1 2 end");
+
+    // A mount point cannot be deleted.
+    drop(archive);
+    let mut unmount = std::process::Command::new("umount");
+    assert!(unmount.arg(parent.path()).status().unwrap().success());
+}
+
+#[test]
+fn restart_deletes_the_files_that_a_crash_has_cut() {
+    let dir = tempfile::tempdir().unwrap();
+    let (dir, window) = (dir.path(), snapshot(&[0], 0, false));
+    Archive::new(dir.into()).update(&window, false).unwrap();
+    let cut = [".opus-writing-a", "hi/.opus-writing-b"].map(|name| dir.join(name));
+    for path in &cut {
+        fs::write(path, "half").unwrap();
+    }
+
+    Archive::new(dir.into()).update(&window, true).unwrap();
+    assert!(cut.iter().all(|path| !path.exists()));
+    assert_eq!(recorded(dir, "hi.m3u8"), "0 end");
 }
 
 #[tokio::test(start_paused = true)]

@@ -72,9 +72,32 @@ impl Journal {
 
 /// Replaces the file at once. A source and a standby on one machine share it.
 fn write(path: &Path, list: &[u8]) -> io::Result<()> {
-    let mut fresh = path.as_os_str().to_owned();
-    fresh.push(format!(".{}.new", std::process::id()));
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    let written = fs::write(&fresh, list).and_then(|()| fs::rename(&fresh, path));
-    written.inspect_err(|_| drop(fs::remove_file(&fresh)))
+    opus_keys::replace_file(path, list, 0o666)
+}
+
+#[cfg(test)]
+mod tests {
+    use data_encoding::BASE32_NOPAD;
+    use opus_harness::Release;
+
+    use super::*;
+
+    #[test]
+    #[ignore = "needs xz"]
+    fn reads_the_journal_of_a_release() {
+        let owner = "zc7364eudtswmncmzervebtefhjkw5y2lvugh2o5tytnqxwe7pga";
+        let dir = tempfile::tempdir().unwrap();
+        Release::THIRD.unpack_state(dir.path());
+        let file = format!("home-1/.local/state/opus/live/hall1.{owner}");
+        let journal = Journal {
+            path: Some(dir.path().join(file)),
+        };
+
+        let key = BASE32_NOPAD
+            .decode(owner.to_uppercase().as_bytes())
+            .unwrap();
+        let listing = journal.read(&Verifier::new("hall1", &key.try_into().unwrap()).unwrap());
+        assert!(listing.announcement.is_some() && !listing.segments.is_empty());
+    }
 }
