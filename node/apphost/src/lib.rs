@@ -4,14 +4,14 @@
 //! it runs as a separate process in the node's sandbox (`docs/operating/sandbox.md`).
 //! WebAssembly adds a second layer of isolation: the program sees only its memory and its imports.
 //!
-//! [`http`] runs standard `wasi:http` components. [`compat`] runs modules with the imports `hear`
+//! [`http`] runs standard `wasi:http` components. [`module`] runs modules with the imports `hear`
 //! and `say`.
 //!
 //! Source: Opus 1 (sites run third-party code, as in Active Networks).
 
 #![warn(missing_docs)]
 
-pub mod compat;
 mod engine;
 pub mod http;
+pub mod module;
 mod sys;

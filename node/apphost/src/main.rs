@@ -4,7 +4,7 @@
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::Parser;
-use opus_apphost::{compat, http};
+use opus_apphost::{http, module};
 use opus_content::PieceDir;
 use opus_fetch::Digest;
 use opus_text::terminal;
@@ -29,7 +29,7 @@ fn main() -> ExitCode {
 fn run() -> anyhow::Result<()> {
     let mode = std::env::args_os().nth(1).unwrap_or_default();
     if mode != "--compile" && mode != "--http" {
-        return compat::run();
+        return module::run();
     }
     let args = ReleaseArgs::try_parse_from(std::env::args_os().skip(1));
     let args = terminal::arguments(args, clap::Error::exit);

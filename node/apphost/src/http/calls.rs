@@ -9,8 +9,8 @@ use opus_ipc::{
     message::{
         Code, Fault,
         state::{
-            CALL_BYTES_MAX, STATE_FEATURE, StateCommit, StateCommitted, StateGet, StateKeys,
-            StateList, StateOp, StateSecrets, StateShow, StateValues, VALUE_BYTES_MAX,
+            CALL_BYTES_MAX, StateCommit, StateCommitted, StateGet, StateKeys, StateList, StateOp,
+            StateSecrets, StateShow, StateValues, VALUE_BYTES_MAX,
         },
     },
 };
@@ -115,10 +115,8 @@ impl StoreCalls {
     }
 
     fn client(&self) -> Result<&Client, Fault> {
-        match &self.client {
-            Some(client) if client.has_feature(STATE_FEATURE) => Ok(client),
-            _ => Err(Fault::new(Code::NotFound, "this node keeps no stores")),
-        }
+        let absent = || Fault::new(Code::NotFound, "this node keeps no stores");
+        self.client.as_ref().ok_or_else(absent)
     }
 
     async fn run<T>(

@@ -1,7 +1,6 @@
 //! The [`World`] at a real node: an attachment to the application, its clients and a state file.
 
 use std::{
-    fs,
     io::{self, Write as _},
     net::TcpListener,
     path::PathBuf,
@@ -269,9 +268,7 @@ impl World for Member {
     }
 
     fn store(&mut self, state: &[u8]) -> bool {
-        let fresh = self.state.with_extension("new");
-        let store = || fs::write(&fresh, state).and_then(|()| fs::rename(&fresh, &self.state));
-        state.len() <= STATE_BYTES_MAX && store().is_ok()
+        state.len() <= STATE_BYTES_MAX && opus_keys::replace_file(&self.state, state, 0o666).is_ok()
     }
 
     fn log(&mut self, line: &str) {

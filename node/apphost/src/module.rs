@@ -1,7 +1,7 @@
 //! Runs a module with the imports `hear` and `say`, as `docs/reference/modules.md` describes.
 //!
-//! Programs written for the first two releases need it, since those lack `wasi:http`. The entry
-//! point is [`run`].
+//! Unlike a `wasi:http` component, a module can receive and send frames. The entry point is
+//! [`run`].
 //!
 //! The program sees only its own memory and the six functions of the module `opus` (`guest.rs`).
 //! These exchange frames and replies, store state, and write to the log. A program that computes
@@ -63,6 +63,11 @@ pub fn run() -> anyhow::Result<()> {
     let wasm = file::read(&args.program, MODULE_BYTES_MAX)
         .with_context(|| format!("cannot read {shown}"))?;
     let program = Program::compile(&wasm).map_err(|error| anyhow!("{error:#}"))?;
+
+    // A program may be killed during `store`, and its files count towards its disk limit.
+    if let Some(folder) = args.state.parent() {
+        opus_keys::remove_unfinished(folder);
+    }
 
     let lease = args.lease.map(|lease| HEXLOWER.decode(lease.as_bytes()));
     let options = AttachOptions {
