@@ -4,8 +4,8 @@
 //! `owner.toml` < `OPUS_*` < flags. In each directory, `opus.toml` overrides `joined.toml`.
 //! [`layers`] merges these by key and keeps the origin of each value; [`keys`] is the one table of
 //! all keys; `build` makes the typed [`Config`] that the daemon reads.
-//! An unknown key is a warning with the nearest known one, and a refusal only with `--strict`. So
-//! is an invalid setting with which release `a2768d6` started. Other invalid values are refused.
+//! An unknown key is a warning with the nearest known one, and a refusal only with `--strict`.
+//! An invalid value is always refused.
 
 mod build;
 mod directories;
@@ -185,7 +185,7 @@ impl Config {
         if let Some(error) = reader.errors.into_iter().next() {
             return Err(error);
         }
-        layers.ignored = reader.ignored;
+        layers.unknown = reader.unknown;
         let (config, mut merged) = Self::of_layers(layers, &sources.directories)?;
         merged.warnings.splice(..0, reader.warnings);
         if let Some(first) = merged.warnings.first().filter(|_| sources.strict) {

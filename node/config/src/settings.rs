@@ -101,8 +101,8 @@ impl Settings {
     pub fn reload(&self) -> Result<Reloaded, ConfigError> {
         let mut in_force = self.lock();
         let loaded = self.read_sources()?;
-        // Ignoring a mistyped key or value would restore the default of the intended one.
-        loaded.layers.refuse_newly_ignored(&in_force.layers)?;
+        // Ignoring a mistyped key would restore the default of the intended one.
+        loaded.layers.refuse_newly_unknown(&in_force.layers)?;
         let layers = in_force.layers.updated(&loaded.layers);
         let (config, merged) = Config::of_layers(layers, &self.0.sources.directories)?;
         probe_gateways(&self.current(), &config, &merged)?;

@@ -193,7 +193,7 @@ fn set_path(
     path: &Path,
     home: Option<&Path>,
 ) -> Result<(), String> {
-    let path = paths::resolve_for(key, &path.to_string_lossy(), home, &mut merged.warnings)?;
+    let path = paths::resolve(&path.to_string_lossy(), home)?;
     merged.set(key, path, "follows from network");
     Ok(())
 }

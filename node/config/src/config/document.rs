@@ -8,7 +8,10 @@ use toml::{
     de::{DeTable, DeValue, ValueDeserializer},
 };
 
-use super::{ConfigError, text};
+use super::{
+    ConfigError,
+    text::{is_invisible, is_quote},
+};
 
 /// Characters of a faulty line that an error quotes.
 const QUOTE_CHARS_MAX: usize = 100;
@@ -41,13 +44,9 @@ impl Document {
         Ok(Self::parse(path, &opus_text::file::read_document(path)?))
     }
 
-    /// Parses `text`; errors name `path`. Valid TOML is never altered.
-    pub(super) fn parse(path: &Path, text: &str) -> Self {
-        let source = match DeTable::parse(text) {
-            Ok(_) => text.to_owned(),
-            Err(_) => text::repair(text),
-        };
-        let (table, mut errors) = DeTable::parse_recoverable(&source);
+    /// Parses `source`; errors name `path`.
+    pub(super) fn parse(path: &Path, source: &str) -> Self {
+        let (table, mut errors) = DeTable::parse_recoverable(source);
         let lines = Lines(source.match_indices('\n').map(|(at, _)| at).collect());
         let mut settings = Vec::new();
         flatten("", table.into_inner(), &lines, &mut settings, &mut errors);
@@ -56,7 +55,11 @@ impl Document {
         let first = errors.iter().min_by_key(|error| start(error));
         let error = first.map(|error| {
             let line = lines.of(start(error));
-            let written = source.lines().nth(line - 1).unwrap_or_default().trim();
+            let written = source
+                .lines()
+                .nth(line - 1)
+                .unwrap_or_default()
+                .trim_ascii();
             ConfigError::Toml {
                 path: path.to_owned(),
                 line,
@@ -110,7 +113,9 @@ fn flatten(
 fn explain(message: &str, line: &str) -> String {
     let shown = line.chars().take(QUOTE_CHARS_MAX);
     let shown: String = shown.filter(|letter| !letter.is_control()).collect();
-    let is_bare = line
+
+    let setting = line.split('#').next().unwrap_or_default();
+    let is_bare = setting
         .split_once('=')
         .is_some_and(|(_, value)| is_bare_text(value.trim()));
     // The parser takes `nothing` for a mistyped `nan`, and `trace` for `true`.
@@ -119,18 +124,57 @@ fn explain(message: &str, line: &str) -> String {
     } else {
         message
     };
-    let remedy = match line.split_once('=') {
-        _ if line.contains('\0') => "; save the file as UTF-8".to_owned(),
-        _ if line.starts_with("```") => "; remove this line of Markdown".to_owned(),
-        _ if line.starts_with([';', '/']) => "; comments begin with #".to_owned(),
-        None if !line.is_empty() && !line.starts_with(['[', ']', '"', '\'']) => {
-            "; a setting has the form key = value".to_owned()
-        }
-        Some(_) if is_bare => "; put text in quotes, and use a point for decimals".to_owned(),
-        None | Some(_) => String::new(),
-    };
     let message = message.trim().replace('\n', "; ");
-    format!("{message} in `{shown}`{remedy}")
+
+    let remedy = setting.chars().find_map(pasted_character);
+    match remedy.as_deref().or_else(|| mistake(setting, is_bare)) {
+        Some(remedy) => format!("{message} in `{shown}`; {remedy}"),
+        None => format!("{message} in `{shown}`"),
+    }
+}
+
+/// The remedy for a character that web pages and word processors insert.
+fn pasted_character(letter: char) -> Option<String> {
+    let code = u32::from(letter);
+    if letter.is_ascii() {
+        None
+    } else if is_quote(letter) {
+        Some(format!(
+            "replace curly quotes such as {letter} with straight ones (\")"
+        ))
+    } else if letter.is_whitespace() {
+        Some(format!(
+            "replace the no-break or special space U+{code:04X} with a plain space"
+        ))
+    } else if is_invisible(letter) {
+        Some(format!(
+            "remove the invisible character U+{code:04X}, or type the line again"
+        ))
+    } else {
+        None
+    }
+}
+
+/// The remedy for a line without its comment. `is_bare`: its value is text without quotes.
+fn mistake(setting: &str, is_bare: bool) -> Option<&'static str> {
+    let value = setting
+        .split_once('=')
+        .map(|(_, value)| value.trim().to_lowercase());
+    match value.as_deref() {
+        _ if setting.contains('\0') => Some("save the file as UTF-8"),
+        _ if setting.starts_with("```") => Some("remove this line of Markdown"),
+        _ if setting.starts_with([';', '/']) => Some("comments begin with #"),
+        _ if setting.contains('\\') => Some(
+            "a backslash begins an escape, so write a Windows path with / as this machine names \
+             it, and put other text in single quotes",
+        ),
+        None if !setting.is_empty() && !setting.starts_with(['[', ']', '"', '\'']) => {
+            Some("a setting has the form key = value")
+        }
+        Some("true" | "false") if is_bare => Some("write true and false in lower case"),
+        Some(_) if is_bare => Some("put text in quotes, and use a point for decimals"),
+        None | Some(_) => None,
+    }
 }
 
 fn is_bare_text(value: &str) -> bool {

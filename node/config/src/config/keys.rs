@@ -204,7 +204,6 @@ pub const OTHER_VARIABLES: &[&str] = &[
     "OPUS_DATA",
     "OPUS_LOG",
     "OPUS_NODE",
-    "OPUS_RELEASES",
     "OPUS_REQUIRE_CLIENTS",
     "OPUS_REQUIRE_DATA",
     "OPUS_REQUIRE_FFMPEG",

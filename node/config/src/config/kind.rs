@@ -166,15 +166,6 @@ impl ValueKind {
         }
     }
 
-    /// Whether release `a2768d6` started with this invalid value. It enforced no limit, and took
-    /// any word for a log filter.
-    pub(super) fn is_tolerated(self, value: &Value) -> bool {
-        let text = value.as_str().map_or_else(|| value.to_string(), plain);
-        (self == Self::Filter && value.is_str())
-            || (matches!(self, Self::Size(_)) && units::size(&text).is_ok())
-            || (matches!(self, Self::Rate(_)) && units::rate(&text).is_ok())
-    }
-
     /// The items of a list. A text is a list with commas or spaces between its items.
     fn items(self, value: &Value) -> Option<Vec<Value>> {
         let Some(text) = value.as_str() else {

@@ -61,18 +61,19 @@ pub struct Layers {
     pub(super) owner: Layer,
     /// From variables and flags; overrides `owner`.
     process: Layer,
-    /// The settings that have no effect.
-    pub(super) ignored: Vec<IgnoredSetting>,
+    /// The keys in files that have no effect.
+    pub(super) unknown: Vec<UnknownKey>,
 }
 
-/// An unknown key or an invalid value that causes only a warning at the start.
+/// An unknown key, which causes only a warning at the start.
 #[derive(Clone, Debug)]
-pub(super) struct IgnoredSetting {
+pub(super) struct UnknownKey {
     /// With control characters escaped.
     key: String,
-    origin: Origin,
-    line: Option<usize>,
-    problem: String,
+    file: PathBuf,
+    line: usize,
+    /// The likely intention, worded to follow the key.
+    hint: String,
 }
 
 pub(super) type Layer = BTreeMap<Key, LayerValue>;
@@ -92,7 +93,7 @@ pub(super) struct SourceReader {
     home: Option<PathBuf>,
     pub(super) warnings: Vec<String>,
     pub(super) errors: Vec<ConfigError>,
-    pub(super) ignored: Vec<IgnoredSetting>,
+    pub(super) unknown: Vec<UnknownKey>,
 }
 
 impl Sources {
@@ -213,15 +214,23 @@ impl Layers {
             files: mix(&self.files, &newer.files),
             owner: mix(&self.owner, &newer.owner),
             process: mix(&self.process, &newer.process),
-            ignored: newer.ignored.clone(),
+            unknown: newer.unknown.clone(),
         }
     }
 
-    /// Errors: the first ignored setting that `older` does not have.
-    pub(crate) fn refuse_newly_ignored(&self, older: &Self) -> Result<(), ConfigError> {
-        let is_new = |new: &&IgnoredSetting| older.ignored.iter().all(|old| old.key != new.key);
-        let first = self.ignored.iter().find(is_new);
-        first.map_or(Ok(()), |setting| Err(setting.clone().into()))
+    /// Errors: the first unknown key that `before` does not have.
+    pub(crate) fn refuse_newly_unknown(&self, before: &Self) -> Result<(), ConfigError> {
+        let is_new = |new: &&UnknownKey| before.unknown.iter().all(|old| old.key != new.key);
+        let Some(first) = self.unknown.iter().find(is_new) else {
+            return Ok(());
+        };
+
+        Err(ConfigError::Value {
+            key: first.key.clone(),
+            origin: Origin::File(first.file.clone()),
+            line: Some(first.line),
+            problem: format!("unknown key{}", first.hint),
+        })
     }
 
     /// Merges the layers over the built-in values.
@@ -281,7 +290,7 @@ impl SourceReader {
     /// Reads one configuration file. A missing file is an error only if `is_required`.
     pub(super) fn file(&mut self, path: &Path, is_required: bool) -> Layer {
         let mut layer = Layer::new();
-        let mut document = match Document::read(path) {
+        let document = match Document::read(path) {
             Ok(document) => document,
             Err(error) if error.kind() == io::ErrorKind::NotFound && !is_required => return layer,
             Err(error) => {
@@ -291,10 +300,6 @@ impl SourceReader {
             }
         };
         self.errors.extend(document.error);
-        // Release a2768d6 knew only the exact spelling of a key, which therefore comes first.
-        document
-            .settings
-            .sort_by_key(|it| it.name != fold(&it.name));
         for setting in &document.settings {
             if let Some(key) = keys::find(&setting.name) {
                 let origin = Origin::File(path.to_owned());
@@ -311,11 +316,11 @@ impl SourceReader {
         let (file, hint) = (path.display(), key_hint(&fold(&setting.name)));
         self.warnings
             .push(format!("{file}, line {line}: unknown key {key}{hint}"));
-        self.ignored.push(IgnoredSetting {
+        self.unknown.push(UnknownKey {
             key,
-            origin: Origin::File(path.to_owned()),
-            line: Some(line),
-            problem: format!("unknown key{hint}"),
+            file: path.to_owned(),
+            line,
+            hint,
         });
     }
 
@@ -371,56 +376,32 @@ impl SourceReader {
             Some(line) => Err(format!("line {line} sets this key too; remove one of them")),
             None => self.accept(key, value),
         };
-        let problem = match accepted {
+
+        match accepted {
             Ok(value) => {
-                let line = setting.map(|it| it.line);
-                layer.insert(
-                    *key,
-                    LayerValue {
-                        value,
-                        origin,
-                        line,
-                    },
-                );
-                return;
+                let entry = LayerValue {
+                    value,
+                    origin,
+                    line: setting.map(|setting| setting.line),
+                };
+                layer.insert(*key, entry);
             }
-            Err(problem) => problem,
-        };
-        let invalid = IgnoredSetting {
-            key: key.to_string(),
-            origin,
-            line: setting.map(|it| faulty_line(key, it)),
-            problem,
-        };
-        // An upgrade must not stop a node, so all that release a2768d6 accepted is only a warning.
-        let is_respelt = setting.is_some_and(|it| it.name != key.name);
-        if is_respelt || first_line.is_some() || key.kind.is_tolerated(value) {
-            self.warnings
-                .push(format!("ignoring {}", ConfigError::from(invalid.clone())));
-            self.ignored.push(invalid);
-        } else {
-            self.errors.push(invalid.into());
+            Err(problem) => self.errors.push(ConfigError::Value {
+                key: key.to_string(),
+                origin,
+                line: setting.map(|setting| faulty_line(key, setting)),
+                problem,
+            }),
         }
     }
 
-    fn accept(&mut self, key: &Key, value: &toml::Value) -> Result<toml::Value, String> {
+    fn accept(&self, key: &Key, value: &toml::Value) -> Result<toml::Value, String> {
         let value = key.accept(value)?;
         let (ValueKind::Path, Some(text)) = (key.kind, value.as_str()) else {
             return Ok(value);
         };
         let path = text.strip_prefix("unix:").unwrap_or(text);
-        paths::resolve_for(key, path, self.home.as_deref(), &mut self.warnings).map(Into::into)
-    }
-}
-
-impl From<IgnoredSetting> for ConfigError {
-    fn from(setting: IgnoredSetting) -> Self {
-        Self::Value {
-            key: setting.key,
-            origin: setting.origin,
-            line: setting.line,
-            problem: setting.problem,
-        }
+        paths::resolve(path, self.home.as_deref()).map(Into::into)
     }
 }
 

@@ -1,31 +1,12 @@
 //! Paths that no shell has expanded: values from environment files, units and configuration files.
 //!
-//! A mistaken data directory gives the node a new identity. Therefore, the parts of a path that do
-//! not exist yet must not look like a mistake. Existing files and directories may have any name.
+//! A mistaken data directory gives the node a new identity, and a mistaken socket hides it from its
+//! clients. Therefore, the parts of a path that do not exist yet must not look like a mistake.
+//! Existing files and directories may have any name.
 
 use std::path::Path;
 
-use super::{
-    keys::{self, Key},
-    text::{is_invisible, is_quote},
-};
-
-/// Like [`resolve`], but only a mistaken data directory is an error. Other paths, which cannot cost
-/// the node its identity, stay as they are written and add to `warnings`.
-pub(super) fn resolve_for(
-    key: &Key,
-    text: &str,
-    home: Option<&Path>,
-    warnings: &mut Vec<String>,
-) -> Result<String, String> {
-    match resolve(text, home) {
-        Err(problem) if *key != keys::DATA_DIR.key => {
-            warnings.push(format!("{key}: {problem}"));
-            Ok(text.to_owned())
-        }
-        resolved => resolved,
-    }
-}
+use super::text::{is_invisible, is_quote};
 
 /// Expands a leading `~`, and checks the parts that do not exist yet.
 ///

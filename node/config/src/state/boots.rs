@@ -15,7 +15,7 @@ const KIND: FileKind = FileKind {
     bytes_max: 4,
 };
 
-/// A [`Stamp`]: three numbers of 64 bits, little-endian. Released nodes ignore the file.
+/// A [`Stamp`]: three numbers of 64 bits, little-endian.
 const STAMP: FileKind = FileKind {
     name: "boots-stamp",
     tag: *b"BTST",

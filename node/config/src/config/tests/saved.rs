@@ -30,22 +30,21 @@ fn saved_variants_have_the_same_result() {
     assert_eq!(expected.limits.up_bits_per_s, Some(8_000_000));
     assert_eq!(expected.site.as_deref(), Some("Hörsaal 1"));
     let marked = format!("\u{feff}{}", CLEAN.replace('\n', "\r\n"));
-    let mut quotes = ["“", "”"].into_iter().cycle();
-    let curly = CLEAN
-        .split('"')
-        .flat_map(|part| [part, quotes.next().unwrap()]);
-    let curly = curly.collect::<String>();
     let texts = [
         marked.clone(),
         CLEAN.replace('\n', "\r"),
-        CLEAN.replace(' ', "\u{a0}"),
-        CLEAN.replace(" = ", "\u{200b} =\t"),
-        curly.trim_end_matches('“').to_owned(),
+        CLEAN.replace("l 1", "l\u{a0}1").replace("8 M", "8\u{a0}M"),
+        CLEAN
+            .replace("Café", "“Café”\u{a0}\u{200b}")
+            .replace(" = ", " =\t"),
         CLEAN
             .replace("50", "\"50\"")
             .replace("0.5", "'0.5'")
             .replace("false", "\"No\""),
-        CLEAN.to_uppercase().replace("HÖRSAAL", "Hörsaal"),
+        CLEAN
+            .to_uppercase()
+            .replace("HÖRSAAL", "Hörsaal")
+            .replace("FALSE", "false"),
         CLEAN.replace("[\"203.0.113.0/24\"]", "\"203.0.113.0/24\""),
     ];
     let encodings: [Vec<u8>; 4] = [
@@ -122,36 +121,70 @@ fn errors_name_file_line_and_cause() {
 }
 
 #[test]
-fn settings_of_the_first_release_are_ignored_with_a_warning() {
-    let (defaults, _) = Config::load(&sources()).unwrap();
-    for (key, text) in [
-        (keys::LIMITS_UP.key, "0 Mbit/s"),
-        (keys::LIMITS_DOWN.key, "5"),
-        (keys::LIMITS_MONTH.key, "0 GiB"),
-        (keys::LIMITS_MEMORY.key, "512"),
-        (keys::LIMITS_DISK.key, "1 kB"),
-        (keys::LOG_FILTER.key, "verbose"),
-        (keys::LOG_FILTER.key, "info,mine"),
+fn pasted_syntax_is_refused_with_what_to_change() {
+    for (text, remedy) in [
+        ("site = “Hall 1”", "curly quotes such as “"),
+        ("site = \"Hall 1”", "curly quotes such as ”"),
+        ("deny = [‘203.0.113.0/24’]", "curly quotes such as ‘"),
+        ("mdns\u{a0}=\u{a0}false", "space U+00A0"),
+        ("\u{a0}\u{a0}mdns = false", "space U+00A0"),
+        ("mdns = false\u{202f}", "space U+202F"),
+        ("\u{a0}", "space U+00A0"),
+        ("mdns\u{200b} = false", "invisible character U+200B"),
+        ("\u{feff}[limits]", "invisible character U+FEFF"),
+        ("mdns = False", "in lower case"),
+        ("mdns = TRUE # “on”", "in lower case"),
+        (r#"data_dir = "C:\Users\x""#, "Windows path"),
+        (r"data_dir = C:\opus", "Windows path"),
     ] {
-        let of_variable = of_variables(&[(&key.variable(), text)]);
-        let of_flag = of_flags(&[(&key, text.into())]);
-        let of_file = of_file(format!("{key} = {text:?}"), false);
-        for (config, merged) in [of_variable.unwrap(), of_flag.unwrap(), of_file.unwrap()] {
-            assert_eq!(config, defaults, "{key} = {text}");
-            assert!(merged.warnings[0].starts_with(&format!("ignoring {key} (")));
+        let file = format!("\u{feff}# Settings\r\n{text}\r\n");
+        let error = of_file(file, false).unwrap_err();
+        assert!(error.starts_with("FILE is not TOML: line 2: "), "{error}");
+        assert!(error.contains(remedy), "{error}");
+    }
+}
+
+#[test]
+fn invalid_value_is_refused_from_every_source() {
+    for (key, text, cause) in [
+        (keys::LIMITS_UP.key, "0 Mbit/s", "below the minimum"),
+        (keys::LIMITS_DOWN.key, "5", "below the minimum"),
+        (keys::LIMITS_MONTH.key, "0 GiB", "below the minimum"),
+        (keys::LIMITS_MEMORY.key, "512", "below the minimum"),
+        (keys::LIMITS_DISK.key, "1 kB", "below the minimum"),
+        (keys::LOG_FILTER.key, "verbose", "verbose"),
+        (keys::LOG_FILTER.key, "info,mine", "mine"),
+    ] {
+        for error in [
+            of_variables(&[(&key.variable(), text)])
+                .unwrap_err()
+                .to_string(),
+            of_flags(&[(&key, text.into())]).unwrap_err().to_string(),
+            of_file(format!("{key} = {text:?}"), false).unwrap_err(),
+        ] {
+            assert!(
+                error.starts_with(key.name) && error.contains(cause),
+                "{error}"
+            );
         }
     }
-    for text in [
-        "limits.disk = 0",
-        "Ping-Port = 'x'",
-        "PING = false\nping = true",
+}
+
+#[test]
+fn other_spelling_of_a_key_is_checked_like_the_usual_one() {
+    for (text, cause) in [
+        ("Ping-Port = 'x'", "\"x\" is invalid"),
+        ("PING = false\nping = true", "line 2): line 1 sets this key"),
     ] {
-        let (config, merged) = of_file(text, false).unwrap();
-        assert_eq!((&config, merged.warnings.len()), (&defaults, 1), "{text}");
+        let error = of_file(text, false).unwrap_err();
+        assert!(error.contains(cause), "{error}");
     }
+}
+
+#[test]
+fn repeated_address_counts_once() {
     let twice = "listen = ['/ip4/127.0.0.1/tcp/7', '/ip4/127.0.0.1/tcp/7']";
     assert_eq!(load(twice).unwrap().0.net.listen.len(), 1);
-    assert!(of_file("limits.up = 'fast'", false).is_err());
 }
 
 #[test]
@@ -166,15 +199,17 @@ fn unexpanded_paths_are_expanded_or_rejected() {
     for path in [
         "\"/x\"", "'x'", "x\r", "/x ", "/x:/y", "$HOME/x", "%h/x", "~bob/x",
     ] {
-        let error = of_variables(&[("OPUS_DATA_DIR", path)]).unwrap_err();
-        assert!(
-            error.to_string().contains("OPUS_DATA_DIR"),
-            "{path:?}: {error}"
-        );
-        for key in [keys::SOCKET, keys::PSK_FILE, keys::APPS_HOST] {
-            let (_, merged) = of_variables(&[(&key.variable(), path)]).unwrap();
-            assert_eq!(merged.get(&key), Some(path.into()));
-            assert!(merged.warnings[0].starts_with(key.name), "{path:?}");
+        for key in [
+            keys::DATA_DIR,
+            keys::SOCKET,
+            keys::PSK_FILE,
+            keys::APPS_HOST,
+        ] {
+            let error = of_variables(&[(&key.variable(), path)]).unwrap_err();
+            assert!(
+                error.to_string().contains(&key.variable()),
+                "{path:?}: {error}"
+            );
         }
     }
     let mut service = sources();
