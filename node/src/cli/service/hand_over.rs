@@ -6,7 +6,7 @@ use std::{
     process::Command,
 };
 
-use opus_config::{BaseDirectories, Sources};
+use opus_config::{BaseDirectories, Config, Sources};
 
 use super::{Installer, sources_of, system_sources};
 use crate::{
@@ -42,7 +42,12 @@ pub(super) fn find() -> Option<Sources> {
 }
 
 /// Stops the node of `sources`, copies it to the service, and keeps the original from starting.
+///
+/// Errors: among others, its settings are invalid. It then keeps running.
 pub(super) fn run(installer: &Installer, sources: &Sources) -> Result<(), Failure> {
+    // The service gets these settings, and would not start with invalid ones.
+    Config::load(sources)?;
+
     let mut header = header_of(&view_of(sources), &sources.directories)?;
     header
         .external
