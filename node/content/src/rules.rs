@@ -17,8 +17,7 @@ mod redirects;
 #[cfg(test)]
 mod tests;
 
-/// The paths of the two files in a manifest. No request leads to a path with a leading slash, not
-/// even at a released node.
+/// The paths of the two files in a manifest. No request leads to a path with a leading slash.
 pub const REDIRECTS_PATH: &str = "/_redirects";
 /// See [`REDIRECTS_PATH`].
 pub const HEADERS_PATH: &str = "/_headers";

@@ -2,11 +2,7 @@
 
 use clap::CommandFactory;
 use opus_config::{MergedConfig, keys::KEYS};
-use opus_ipc::{
-    Code,
-    client::CallError,
-    message::{ConfigView, NodeConfig, Setting},
-};
+use opus_ipc::message::{NodeConfig, Setting};
 use serde_json::{Map, Value, json};
 
 use super::{
@@ -76,22 +72,9 @@ fn of_running_node(global: &Global, run: &RunArgs) -> Result<Option<Vec<Setting>
     if is_preview || !names_node(global) {
         return Ok(None);
     }
-    match blocking(async { settings_of(connect(global).await?.call(&NodeConfig {}).await) }) {
-        Err(failure) if is_for_next_start(global, &failure) => Ok(None),
-        answer => answer,
-    }
-}
 
-/// `None`, with a warning: the node is too old to report its settings.
-fn settings_of(answer: Result<ConfigView, CallError>) -> Result<Option<Vec<Setting>>, Failure> {
-    match answer {
-        Err(CallError::Fault(fault)) if fault.code == Code::Unsupported => {
-            super::output::warn(
-                "the running node is too old to report its settings; \
-                 this describes your own node's next start",
-            );
-            Ok(None)
-        }
+    match blocking(async { Ok(connect(global).await?.call(&NodeConfig {}).await?) }) {
+        Err(failure) if is_for_next_start(global, &failure) => Ok(None),
         answer => Ok(Some(answer?.settings)),
     }
 }
@@ -134,18 +117,4 @@ pub(super) fn completions(
     clap_complete::generate(shell, &mut Cli::command(), "opus-node", &mut script);
     output.bytes(&script)?;
     Ok(Exit::Done)
-}
-
-#[cfg(test)]
-mod tests {
-    use opus_ipc::Fault;
-
-    use super::*;
-
-    #[test]
-    fn only_an_older_node_falls_back_to_the_next_start() {
-        let answer = |code| settings_of(Err(CallError::Fault(Fault::new(code, "no"))));
-        assert!(answer(Code::Unsupported).unwrap().is_none());
-        assert_eq!(answer(Code::Denied).unwrap_err().exit, Exit::Denied);
-    }
 }
