@@ -4,14 +4,6 @@ use std::time::Duration;
 
 use opus_core::units;
 
-/// Units of a duration in ms, each with its spellings.
-const DURATIONS: [(u64, &[&str]); 4] = [
-    (1, &["ms"]),
-    (1_000, &["s", "sec", "secs", "second", "seconds"]),
-    (60_000, &["m", "min", "mins", "minute", "minutes"]),
-    (3_600_000, &["h", "hour", "hours"]),
-];
-
 /// Parses a positive rate such as `200Mbit/s` into bit/s, as `opus-node` does.
 pub(crate) fn rate(text: &str) -> Result<u64, String> {
     positive(units::rate(text), "200Mbit/s")
@@ -24,10 +16,18 @@ pub(crate) fn size(text: &str) -> Result<u64, String> {
 
 /// Parses a positive duration such as `5min`, `90 s` or `1h30m`. A bare number is seconds.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let text: String = text.split_whitespace().collect();
-    let ms = duration_ms(&text.to_ascii_lowercase()).filter(|ms| *ms >= 1.0);
-    let duration = ms.and_then(|ms| Duration::try_from_secs_f64(ms / 1_000.0).ok());
-    duration.ok_or_else(|| "it is not a positive duration; write it like 90s, 5min or 1h".into())
+    // For `humantime`, `M` is a month.
+    let mut text = text.trim().to_ascii_lowercase();
+    if text.parse::<f64>().is_ok() {
+        text.push('s');
+    }
+
+    match humantime::parse_duration(&text) {
+        Ok(duration) if duration >= Duration::from_millis(1) => Ok(duration),
+        Ok(_) | Err(_) => {
+            Err("it is not a positive duration; write it like 90s, 5min or 1h".into())
+        }
+    }
 }
 
 fn positive(parsed: Result<u64, units::UnitError>, example: &str) -> Result<u64, String> {
@@ -38,29 +38,24 @@ fn positive(parsed: Result<u64, units::UnitError>, example: &str) -> Result<u64,
     }
 }
 
-fn duration_ms(mut text: &str) -> Option<f64> {
-    let is_numeric = |letter: char| letter.is_ascii_digit() || letter == '.';
-    if text.chars().all(is_numeric) {
-        return Some(text.parse::<f64>().ok()? * 1_000.0);
-    }
-    let mut total_ms = 0.0;
-    while !text.is_empty() {
-        let (number, rest) = text.split_at(text.find(|letter| !is_numeric(letter))?);
-        let (unit, rest) = rest.split_at(rest.find(is_numeric).unwrap_or(rest.len()));
-        let (unit_ms, _) = DURATIONS.iter().find(|(_, names)| names.contains(&unit))?;
-        total_ms += number.parse::<f64>().ok()? * *unit_ms as f64;
-        text = rest;
-    }
-    Some(total_ms)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn reads_durations_in_common_spellings() {
-        for text in ["90", "90s", "1.5min", "1m30s", "1 Minute 30 sec", "90000ms"] {
+        for text in [
+            "90",
+            " 90.0 ",
+            "90s",
+            "90 s",
+            "1.5M",
+            "0.025h",
+            "1.5min",
+            "1m30s",
+            "1 Minute 30 sec",
+            "90000ms",
+        ] {
             assert_eq!(duration(text), Ok(Duration::from_secs(90)), "{text}");
         }
         let huge = format!("{}h", "9".repeat(40));
