@@ -341,11 +341,11 @@ function write(id, text) {
   if (element(id).textContent !== text) element(id).textContent = text;
 }
 
-/** Takes in a relay's report. A relay of the first release has only the state. */
+/** Takes in a relay's report. It has only the state if the relay is offline or joining. */
 function follow({ state, title, break_text, viewers_total, now_ms }) {
   event = state;
   if (now_ms === undefined) {
-    // This relay would not report the end of the break.
+    // Such a report would not show the end of the break.
     if (state === "live" || state === "ended") breakText = null;
     return;
   }

@@ -15,8 +15,7 @@ use hyper::{
     header::{HeaderValue, USER_AGENT},
 };
 use opus_ipc::{
-    Code,
-    client::{CallError, Client},
+    client::Client,
     message::{NodeConfig, NodePeers, NodeStatus},
 };
 use reqwest::Url;
@@ -295,12 +294,8 @@ fn refer(Referral { relay, .. }: Referral) -> Response {
 
 /// Whether the node's network is closed, or has a shared key.
 async fn is_network_restricted(client: &Client) -> Result<bool, Failure> {
-    match client.call(&NodeConfig {}).await {
-        Ok(config) => Ok(config.get("network_key").is_some() || config.get("psk_file").is_some()),
-        // The first release has neither this method nor tunnels.
-        Err(CallError::Fault(fault)) if fault.code == Code::Unsupported => Ok(false),
-        Err(error) => Err(error.into()),
-    }
+    let config = client.call(&NodeConfig {}).await?;
+    Ok(config.get("network_key").is_some() || config.get("psk_file").is_some())
 }
 
 /// The address of the node that most relays can reach.

@@ -38,7 +38,7 @@ pub(crate) enum Cue {
 }
 
 impl Programme {
-    /// Revisions follow the clock, because an older release may have dropped the latest one.
+    /// Revisions follow the clock, because a command may not have received the latest one.
     pub(crate) fn apply(&mut self, cue: &Cue, unix_ms: u64) {
         let revise = |old: &Revised, text: &Option<String>| Revised {
             revision: unix_ms.max(old.revision.saturating_add(1)),

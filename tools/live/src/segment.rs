@@ -29,8 +29,7 @@ pub(crate) const INIT_BYTES_MAX: u32 = 1 << 20;
 /// Maximum length of a segment's tags. They fit into a frame beside the data.
 pub(crate) const TAGS_BYTES_MAX: usize = 3_000;
 
-/// Lowest serial of a final announcement. No source counts this far, so it stays in force, also at
-/// relays of the first release.
+/// Lowest serial of a final announcement. No source counts this far, so it stays in force.
 pub(crate) const FINAL_SERIAL: u64 = 1 << 48;
 
 /// A segment's description with a valid signature.
@@ -228,7 +227,7 @@ pub(crate) struct Announcement {
     pub ended: bool,
     /// In the order of the encoder's multivariant playlist.
     pub tracks: Vec<TrackRange>,
-    /// `None` if a program of the first release has sent the announcement or passed it on.
+    /// `None` without an annex, as in the journals that release `79caafd0` has stored.
     pub details: Option<Arc<Details>>,
 }
 
@@ -239,7 +238,7 @@ impl Announcement {
     }
 }
 
-/// The part of an announcement that may gain fields in later releases.
+/// The part of an announcement that lies in its annex.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Details {

@@ -7,7 +7,7 @@ pub(crate) mod totals;
 use futures::{StreamExt, stream};
 use hyper::HeaderMap;
 use opus_apps::AppRef;
-use opus_ipc::{Code, client::Client};
+use opus_ipc::client::Client;
 use tokio::time::{Duration, sleep, timeout};
 
 pub(crate) use self::event::EventStatus;
@@ -117,12 +117,11 @@ async fn list(client: &Client, event: &Event) -> Result<(Replicas, bool), Failur
             }
             return Ok((found, false));
         }
-        Ok(Err(error)) if error.fault().is_none_or(|it| it.code != Code::Unsupported) => {
-            return Err(error.into());
-        }
-        Ok(Err(_)) | Err(_) => {}
+        Ok(Err(error)) => return Err(error.into()),
+        Err(_) => {}
     }
-    // The root is silent or too old for a full list, but the node may remember some relays.
+
+    // The root is silent, but the node may remember some relays.
     let sample = timeout(CALL_TIMEOUT, peers::sample(client, event)).await;
     let sample = sample.ok().flatten().ok_or_else(|| {
         let message = format!("no relay of {} is known at this node", event.name);

@@ -156,8 +156,8 @@ fn main_listing<'a>(reference: &'a Reference, all: &'a [Reference]) -> &'a Refer
         .unwrap_or(reference)
 }
 
-/// The attributes for a relay of the first release. It lists only tracks, each once, and
-/// players reject a reference to an absent group.
+/// The attributes for a relay that has segments of a track before the layout that lists it. It
+/// then lists only tracks, each once, and players reject a reference to an absent group.
 fn self_contained(reference: &Reference, all: &[Reference]) -> String {
     rewrite(&reference.attributes, |key, value| {
         if !GROUPS.contains(&key) || value == "NONE" {

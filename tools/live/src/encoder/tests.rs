@@ -281,7 +281,7 @@ async fn redirected_media_playlist_keeps_one_session() {
 }
 
 #[tokio::test]
-async fn first_release_gets_no_group_without_its_default() {
+async fn track_names_no_group_whose_default_is_no_track() {
     let mut studio = Studio::with_files("all.m3u8");
     let audio = "#EXT-X-MEDIA:TYPE=AUDIO,GROUP-ID=\"a\"";
     let tags = format!("#EXT-X-STREAM-INF:AUDIO=\"a\"\nhi\n{audio},URI=\"de\"\n{audio}");

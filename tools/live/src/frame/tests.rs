@@ -1,11 +1,13 @@
 //! Frames survive encoding, and no change to a description goes unnoticed.
 
-use opus_core::NodeId;
+use opus_core::{NodeId, testing::Golden};
 use proptest::prelude::*;
 
 use super::*;
+use crate::programme::Cue;
 use crate::segment::{
-    Announcement, Init, SegmentInfo, Signer, SourceInfo, TAGS_BYTES_MAX, Track, TrackRange,
+    Announcement, Declaration, Details, Init, SegmentInfo, Signer, SourceInfo, TAGS_BYTES_MAX,
+    Track, TrackRange,
     testing::{announcement, data, info, sign, signer, source, track},
 };
 
@@ -18,6 +20,60 @@ fn chunk(frame: &Bytes) -> Chunk {
         Frame::Data(chunk) => chunk,
         Frame::List(_) => panic!("not a data frame"),
     }
+}
+
+#[test]
+fn frames_keep_their_bytes() {
+    let plain = sign(info(7, b"data"));
+    let full = sign(SegmentInfo {
+        init: Some(Init::of(b"init")),
+        tags: vec!["#TAG".to_owned()],
+        ..info(8, b"data")
+    });
+    let mut details = Details::default();
+    details
+        .programme
+        .apply(&Cue::Title(Some("talk".to_owned())), 1);
+    details
+        .programme
+        .apply(&Cue::Break(Some("tea".to_owned())), 2);
+    details.layout.push(Declaration {
+        tag: "#EXT-X-STREAM-INF:BANDWIDTH=800000".to_owned(),
+        track: Some("hi".to_owned()),
+    });
+    let announced = signer().announcement(Announcement {
+        details: Some(Arc::new(details)),
+        ..Announcement::clone(&announcement(7, 9, false))
+    });
+
+    let (short, long) = (
+        split(&plain, b"data", None),
+        split(&full, b"data", Some(b"init")),
+    );
+    let listing = Listing {
+        announcement: Some(announced.unwrap()),
+        segments: vec![plain, full],
+    };
+    Golden::new("frames")
+        .bytes("data", &short[0])
+        .bytes("init", &long[0])
+        .bytes("data-with-annex", &long[1])
+        .bytes("list", &listing.encode())
+        .check();
+}
+
+#[test]
+fn stored_list_without_annexes_decodes() {
+    let listing = Listing {
+        announcement: Some(announcement(7, 8, false)),
+        segments: vec![sign(info(7, b"data"))],
+    };
+
+    // A map of two entries in place of three, without the last one: `"y": [null]`.
+    let encoded = listing.encode();
+    let entries = encoded[1..].strip_suffix(b"\x61y\x81\xf6").unwrap();
+    let stored = [&[0xa2], entries].concat();
+    assert_eq!(Listing::decode(&stored, &signer().verifier()), Ok(listing));
 }
 
 #[test]
@@ -175,7 +231,7 @@ proptest! {
         decoder.decode(&frame).unwrap();
         let mut changed = frame.to_vec();
         changed[at.index(frame.len())] ^= mask;
-        // The first release passes a description on without its annex.
+        // A changed key drops the annex, and the rest stays valid.
         let genuine = [sign(SegmentInfo { tags: Vec::new(), ..(**segment).clone() }), segment];
         match decoder.decode(&changed.into()) {
             Ok(Frame::Data(chunk)) => prop_assert!(genuine.contains(&chunk.segment)),

@@ -107,7 +107,7 @@ pub(super) struct ListFrame {
     a: Option<WireAnnouncement>,
     /// Runs of segments that share a header.
     w: Vec<(Header, Vec<Row>)>,
-    /// The annex of each row.
+    /// The annex of each row. Stored journals may lack it.
     #[serde(default)]
     y: Vec<Option<Sealed>>,
 }

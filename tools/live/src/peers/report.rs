@@ -105,7 +105,7 @@ pub(crate) struct SegmentCounts {
     pub(crate) fetched_from_source: u64,
     /// Listed as gaps.
     pub(crate) missing: u64,
-    /// Number of the newest gap. Relays of `79caafd0` omit it.
+    /// Number of the newest gap.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) newest_gap: Option<u64>,
 }
@@ -154,8 +154,7 @@ impl RelayStatus {
 
     /// Whether the relay has listed this segment, and no gap since.
     pub(crate) fn has_listed(&self, number: u64) -> bool {
-        let counts = &self.segments;
-        let is_whole = counts.missing == 0 || counts.newest_gap.is_some_and(|it| it < number);
+        let is_whole = self.segments.newest_gap.is_none_or(|gap| gap < number);
         self.is_serving() && is_whole && self.stream.newest >= Some(number)
     }
 
@@ -189,9 +188,18 @@ pub(crate) fn printable(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use opus_core::testing::Golden;
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn status_keeps_its_bytes() {
+        let mut status = RelayStatus::unreachable("node", "http://relay.test/hall1");
+        status.segments.newest_gap = Some(7);
+        let json = serde_json::to_vec(&status).unwrap();
+        Golden::new("status").bytes("status.json", &json).check();
+    }
 
     #[test]
     fn decoding_bounds_a_strangers_values() {

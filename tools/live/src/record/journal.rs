@@ -32,7 +32,7 @@ struct Line {
     entry: Entry,
 }
 
-/// Released versions do not sync their files, so a power cut may have left empty ones.
+/// Recordings of version 0.1.0 were not synced, so a power cut may have left empty files.
 pub(super) fn has_content(path: &Path) -> bool {
     path.metadata()
         .is_ok_and(|file| file.is_file() && file.len() > 0)

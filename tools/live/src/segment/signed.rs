@@ -1,7 +1,7 @@
 //! The owner's signatures, and the limits that every signed value satisfies.
 //!
-//! The first release verifies a signature over a fixed list of fields. Later fields are in an
-//! *annex*, whose own signature binds it to the first one. That release drops the annex.
+//! One signature covers a fixed list of fields. The others are in an *annex*, whose own signature
+//! binds it to the first one. A source's journal stores both, so neither form may change.
 
 use std::{collections::BTreeSet, ops::Deref, sync::Arc};
 
@@ -37,7 +37,7 @@ const SEALED_LIMITS: Limits = Limits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Signature(#[serde(with = "serde_bytes")] [u8; 64]);
 
-/// An encoded value and its signature, which also covers fields that this release does not know.
+/// An encoded value and its signature.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Sealed(serde_bytes::ByteBuf, Signature);
 

@@ -60,9 +60,8 @@ impl RelaySite {
                 reply::fresh("application/cbor", list)
             }
             ("status.json", _) => {
-                let via = header_text(request, VIA).or(parameter(request, VIA));
-                if via.is_some() || media_lane(request) == Lane::Repair {
-                    self.on_test(via, caller.ip);
+                if let Some(via) = header_text(request, VIA).or(parameter(request, VIA)) {
+                    self.on_test(via);
                 }
                 json(&self.status())
             }

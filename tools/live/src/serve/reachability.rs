@@ -14,8 +14,6 @@ const PATIENCE: Duration = Duration::from_secs(8);
 pub(super) struct Reachability {
     /// When the last test arrived from outside.
     pub(super) tested: Option<Duration>,
-    /// When the last request arrived from outside, from a release that tests no URLs.
-    pub(super) polled: Option<Duration>,
     doubted_since: Option<Duration>,
     /// `None` without evidence.
     pub(super) verdict: Option<Result<(), Obstacle>>,
@@ -37,8 +35,7 @@ impl Reachability {
     pub(super) fn judge(&mut self, now: Duration, suspected: Option<Obstacle>) {
         let is_recent = |at: Option<Duration>| at.is_some_and(|at| now < at + PATIENCE);
         let is_tested = is_recent(self.tested);
-        let is_refuted = |it| is_tested || it == Obstacle::Firewall && is_recent(self.polled);
-        let obstacle = suspected.filter(|&it| !is_refuted(it));
+        let obstacle = if is_tested { None } else { suspected };
         self.doubted_since = obstacle.map(|_| self.doubted_since.unwrap_or(now));
         let lasting = obstacle.filter(|_| !is_recent(self.doubted_since));
         self.verdict = lasting.map(Err).or(is_tested.then_some(Ok(())));
@@ -67,15 +64,16 @@ mod tests {
     #[test]
     fn only_a_lasting_doubt_without_tests_is_a_failure() {
         let (old, new) = (Some(Duration::ZERO), Some(PATIENCE * 2));
-        for (tested, polled, suspected, expected) in [
-            (None, None, None, None),
-            (new, None, Some(WrongUrl), Some(Ok(()))),
-            (old, old, Some(Firewall), Some(Err(Firewall))),
-            (None, new, Some(Firewall), None),
-            (None, new, Some(LocalAddress), Some(Err(LocalAddress))),
+        for (tested, suspected, expected) in [
+            (None, None, None),
+            (new, Some(WrongUrl), Some(Ok(()))),
+            (old, Some(Firewall), Some(Err(Firewall))),
+            (None, Some(LocalAddress), Some(Err(LocalAddress))),
         ] {
-            let mut state = Reachability::default();
-            (state.tested, state.polled) = (tested, polled);
+            let mut state = Reachability {
+                tested,
+                ..Reachability::default()
+            };
             state.judge(PATIENCE, suspected);
             assert!(state.verdict.is_none_or(|it| it.is_ok()));
             state.judge(PATIENCE * 2, suspected);

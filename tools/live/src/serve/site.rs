@@ -208,18 +208,13 @@ impl RelaySite {
         (is_listed && testers.any(|it| peers.outside.contains(it))).then_some(Obstacle::Firewall)
     }
 
-    /// Records a status request of a source or relay at `ip`. `via` is the base URL that it tests.
-    pub(super) fn on_test(&self, via: Option<&str>, ip: IpAddr) {
+    /// Records a status request of a source or relay. `via` is the base URL that it tests.
+    pub(super) fn on_test(&self, via: &str) {
         let (widest, own) = (self.peers().widest, &self.identity.url);
         // Others replace a local URL with the router's address, if that works.
-        let is_for_viewers = |url| url == own || Reach::of_url(url) > Reach::of_url(own);
-        let mut state = lock(&self.reachability);
-        match via {
-            Some(url) if is_for_viewers(url) && Reach::of_url(url) >= widest => {
-                state.tested = Some(self.load.now());
-            }
-            None if Reach::of(ip) >= widest => state.polled = Some(self.load.now()),
-            _ => {}
+        let is_for_viewers = via == own || Reach::of_url(via) > Reach::of_url(own);
+        if is_for_viewers && Reach::of_url(via) >= widest {
+            lock(&self.reachability).tested = Some(self.load.now());
         }
     }
 

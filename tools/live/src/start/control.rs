@@ -31,7 +31,7 @@ use crate::{
     origin::CUE_HEADER,
     output,
     owner::{KeyArgs, Owner},
-    peers::{Directory, Peers, RelayState, http_client, read_body},
+    peers::{Directory, Peers, http_client, read_body},
     programme::{Cue, NEXT_EVENT, Programme},
     receive::{self, Receiver},
     segment::{Announcement, Declaration, Details, FINAL_SERIAL, Signer, SourceInfo, TrackRange},
@@ -53,8 +53,7 @@ const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
 const LAST_SEGMENTS: usize = 3;
 
 const SOURCE_UNAWARE: &str = "only relays have confirmed the end. If the source is cut off, keep \
-    it running, or its undelivered segments are lost. If it is of an older release, stop it, and \
-    upgrade it before you use this name again";
+    it running, or its undelivered segments are lost";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -171,13 +170,9 @@ impl ControlDesk {
             return *self.has_source_ended.borrow();
         }
         let ranges = || known.announcement.iter().flat_map(|it| &it.tracks);
-        let statuses = || peers.relays.iter().map(|it| &it.status);
         let has_all = async |node: &String| {
             let Some(list) = self.ask(&tunnel::to_relay(node), LAST_SEGMENTS, None).await else {
-                // Relays of the first release have no route.
-                let end = ranges().filter_map(|it| it.next.checked_sub(1)).max();
-                let mut ended = statuses().filter(|it| it.state == RelayState::Ended);
-                return ended.any(|it| it.node == *node && it.stream.newest >= end);
+                return false;
             };
             let is_whole = ranges().all(|TrackRange { track, first, next }| {
                 let held = list.segments.iter();
@@ -187,7 +182,8 @@ impl ControlDesk {
             });
             is_whole && list.announcement.is_some_and(|it| it.is_final())
         };
-        let nodes = statuses().map(|it| &it.node).chain(&peers.nodes);
+        let listed = peers.relays.iter().map(|relay| &relay.status.node);
+        let nodes = listed.chain(&peers.nodes);
         join_all(nodes.map(has_all)).await.contains(&true)
     }
 
@@ -246,7 +242,7 @@ impl ControlDesk {
         if self.snapshots.borrow().is_over() {
             return pending().await;
         }
-        tracing::warn!("the source does not respond, or is of an older release; trying the relays");
+        tracing::warn!("the source does not respond; trying the relays");
         let link = attach(node, owner, spec).await?;
         loop {
             self.window.refresh().await;

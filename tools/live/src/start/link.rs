@@ -133,11 +133,10 @@ impl Link {
         let (client, app) = (&self.client, self.attachment.reattach().await?.app);
         client.call(&AppShow { app: app.clone() }).await?;
         if client.call(&NodePeers {}).await?.is_empty() {
-            // Older nodes do not report their settings.
-            let config = client.call(&NodeConfig {}).await.ok();
+            let config = client.call(&NodeConfig {}).await?;
             let bootstrap = config
-                .as_ref()
-                .and_then(|it| it.get(BOOTSTRAP_KEY)?.value.as_array());
+                .get(BOOTSTRAP_KEY)
+                .and_then(|setting| setting.value.as_array());
             return Ok(NodeEvidence::Alone {
                 uptime: Duration::from_millis(client.call(&NodeStatus {}).await?.uptime_ms),
                 has_bootstrap: bootstrap.is_some_and(|addresses| !addresses.is_empty()),

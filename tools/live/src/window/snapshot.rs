@@ -20,7 +20,7 @@ pub(crate) struct Snapshot {
     pub event: Option<u64>,
     /// The announcement in force.
     pub announcement: Option<Arc<Signed<Announcement>>>,
-    /// From the latest announcement that had details.
+    /// From the announcement in force.
     pub details: Option<Arc<Details>>,
     /// Merged from all announcements of the event.
     pub programme: Programme,

@@ -15,8 +15,6 @@ const SOURCES_MAX: usize = 8;
 #[derive(Debug, Default)]
 pub(super) struct Sources {
     in_force: Option<Arc<Signed<Announcement>>>,
-    /// The highest announcement with details, which relays of the first release omit.
-    detailed: Option<Arc<Signed<Announcement>>>,
     pub(super) programme: Programme,
     /// Most recently active first.
     recent: Vec<Activity>,
@@ -34,12 +32,8 @@ struct Activity {
 impl Sources {
     /// Returns whether the announcement is new.
     pub(super) fn on_announcement(&mut self, new: &Arc<Signed<Announcement>>) -> bool {
+        // Any node can drop the annex, so a copy with details wins.
         let order = |it: &Announcement| (it.serial, Reverse(it.source.node), it.details.is_some());
-        let known = self.detailed.as_ref().map(|it| order(it));
-        let has_details = new.details.is_some() && known < Some(order(new));
-        if has_details {
-            self.detailed = Some(Arc::clone(new));
-        }
         let before = self.programme.clone();
         if let Some(details) = &new.details {
             self.programme = before.merged(&details.programme);
@@ -61,7 +55,7 @@ impl Sources {
         if is_new {
             self.touch(&new.source).serial = Some(new.serial);
         }
-        wins || is_new || has_details || self.programme != before
+        wins || is_new || self.programme != before
     }
 
     /// Notes a segment at the live edge. Returns whether it is the source's newest so far.
@@ -88,7 +82,7 @@ impl Sources {
     }
 
     pub(super) fn details(&self) -> Option<Arc<Details>> {
-        self.detailed.as_ref()?.details.clone()
+        self.in_force.as_ref()?.details.clone()
     }
 
     pub(super) fn current(&self) -> Option<&SourceInfo> {

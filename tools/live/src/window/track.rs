@@ -25,7 +25,7 @@ const GRACE_SLOTS: u64 = 2;
 /// Segments that a player needs to start.
 const LISTED_MIN: u64 = 3;
 
-/// Time for overtaken frames to arrive. Those of a released source may be out of order.
+/// Time for overtaken frames to arrive. An announcement may also come over HTTP.
 const REORDER_TIME: Duration = Duration::from_millis(700);
 
 /// Segments by which another server's list may be ahead: the node's wait of 6 s, at 1 s each.

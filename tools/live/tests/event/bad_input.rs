@@ -176,10 +176,7 @@ impl<'a> Clock<'a> {
             ("FAKETIME_NO_CACHE", "1".to_owned()),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
         ];
-        Setup {
-            environment,
-            ..Setup::default()
-        }
+        Setup { environment }
     }
 
     /// Sets the clock's error, and checks that programs see it.

@@ -9,8 +9,8 @@ use serde_json::Value;
 use crate::{
     bench::{eventually, run, until},
     encoder::Encoder,
-    http::{CLIENT, get, get_text, offers, receive_frames, variants},
-    machine::{Machine, Network, Setup},
+    http::{CLIENT, get, get_text, offers, variants},
+    machine::{Machine, Network},
     viewer::Viewer,
 };
 
@@ -211,32 +211,7 @@ fn rooms_share_a_port_with_waiting_and_refused_ones() {
 }
 
 #[test]
-#[ignore = "needs releases; only waits"]
-fn relay_works_on_a_released_node() {
-    run(async {
-        let (network, encoder) = (Network::new(), Encoder::start().await);
-        let studio = network.machine("studio").await;
-        let source = studio.source(&encoder.url).await;
-        let setup = Setup {
-            node: Some(Release::FIRST.node()),
-            ..Setup::default()
-        };
-        let old = network.machine_with("old", setup).await;
-        let first = old.relay(&source.app, "").await;
-        let viewer = Viewer::at(&first.url, "hi");
-        viewer.plays_all_until(encoder.serial()).await;
-        // The source feeds one neighbour, so one of the two nodes forwards to the other.
-        let new = network.machine("new").await;
-        let second = new.relay(&source.app, "").await;
-        receive_frames(&[&first.url, &second.url]).await;
-        for viewer in [viewer, Viewer::at(&second.url, "hi")] {
-            viewer.plays_all_until(encoder.serial() + 2).await;
-        }
-    });
-}
-
-#[test]
-#[ignore = "needs releases; only waits"]
+#[ignore = "needs xz; only waits"]
 fn relay_completes_a_released_recording() {
     run(async {
         let network = Network::new();
@@ -262,57 +237,5 @@ fn relay_completes_a_released_recording() {
         relay.process.stop().await;
 
         assert_eq!(playlist("recording-cut"), playlist("recording"));
-    });
-}
-
-#[test]
-#[ignore = "needs releases; only waits"]
-fn second_release_mixes_with_new_programs_in_every_role() {
-    mix_in_every_role(Release::SECOND);
-}
-
-#[test]
-#[ignore = "needs releases; only waits"]
-fn third_release_mixes_with_new_programs_in_every_role() {
-    mix_in_every_role(Release::THIRD);
-}
-
-fn mix_in_every_role(release: Release) {
-    run(async {
-        let (network, encoder) = (Network::new(), Encoder::start().await);
-        let machine = async |name, has_old_node: bool, has_old_live: bool| {
-            let setup = Setup {
-                node: has_old_node.then(|| release.node()),
-                live: has_old_live.then(|| release.program("opus-live")),
-                ..Setup::default()
-            };
-            network.machine_with(name, setup).await
-        };
-        let mut studio = machine("studio", false, true).await;
-        let mut source = studio.source(&encoder.url).await;
-        let old = machine("old", true, true).await;
-        let new = machine("new", false, false).await;
-        let relays = [
-            old.relay(&source.app, "").await,
-            new.relay(&source.app, "").await,
-        ];
-        let urls = relays.each_ref().map(|relay| relay.url.as_str());
-        let viewers = urls.map(|url| Viewer::at(url, "hi"));
-        let backup = machine("backup", true, false).await;
-        let mut standby = backup.standby(&encoder.url).await;
-        receive_frames(&urls).await;
-        for machine in [&old, &new] {
-            status_until(machine, "both relays", |status| {
-                urls.iter().all(|url| is_live(status, url))
-            })
-            .await;
-        }
-
-        studio.crash(&mut source.process).await;
-        standby.prints("hall1 is on the air").await;
-        receive_frames(&urls).await;
-        for viewer in viewers {
-            viewer.plays_all_until(encoder.serial()).await;
-        }
     });
 }

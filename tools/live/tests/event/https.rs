@@ -28,7 +28,6 @@ fn relay_obtains_a_certificate_and_lists_only_https_relays() {
         let pebble = network.bench.pebble().await;
         let trusting = Setup {
             environment: vec![("SSL_CERT_FILE", "root.pem".to_owned())],
-            ..Setup::default()
         };
         let one = network.machine_with("one", trusting).await;
         let two = network.machine("two").await;

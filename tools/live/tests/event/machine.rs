@@ -27,9 +27,6 @@ pub(crate) struct Network {
 /// How a machine differs from the usual one.
 #[derive(Default)]
 pub(crate) struct Setup {
-    /// Other builds of the node and of `opus-live`.
-    pub(crate) node: Option<PathBuf>,
-    pub(crate) live: Option<PathBuf>,
     /// Environment of the node and of `opus-live`.
     pub(crate) environment: Vec<(&'static str, String)>,
 }
@@ -38,7 +35,6 @@ pub(crate) struct Machine<'a> {
     network: &'a Network,
     name: String,
     environment: Vec<(&'static str, String)>,
-    live: PathBuf,
     pub(crate) node: Node,
     pub(crate) peer_id: String,
     /// The port of this machine's relay.
@@ -81,8 +77,7 @@ impl Network {
         let port = self.port();
         let flags =
             format!("--listen /ip4/127.0.0.1/tcp/{port} --no-mdns --set metrics=127.0.0.1:0");
-        let program = setup.node.as_ref().unwrap_or(&self.bench.program);
-        let mut node = self.bench.unstarted_by(program, name, &flags);
+        let mut node = self.bench.unstarted(name, &flags);
         node.command.envs(setup.environment.clone());
         for address in self.addresses.borrow().iter().take(BOOTSTRAP_MAX) {
             node.command.args(["--bootstrap", address]);
@@ -94,7 +89,6 @@ impl Network {
             network: self,
             name: name.to_owned(),
             environment: setup.environment,
-            live: setup.live.unwrap_or_else(|| OPUS_LIVE.into()),
             node,
             peer_id,
             http_port: self.port(),
@@ -133,7 +127,7 @@ impl Network {
 impl Machine<'_> {
     /// Starts `opus-live` with the words of `line`.
     pub(crate) fn live(&self, line: &str) -> Process {
-        let mut command = self.network.command(&self.live, line);
+        let mut command = self.network.command(OPUS_LIVE.as_ref(), line);
         command.envs(self.environment.clone());
         command.env("HOME", self.network.path(&self.name));
         command.env("OPUS_SOCKET", format!("{}/s", self.name));
