@@ -96,12 +96,6 @@ fn nodes_recover_from_a_new_address() {
 }
 
 #[test]
-#[ignore = "needs routers, releases; measures time"]
-fn released_and_new_nodes_form_one_network() {
-    passes("released");
-}
-
-#[test]
 #[ignore = "needs routers; measures time"]
 fn sinks_receive_the_stream_although_most_relays_are_weak() {
     passes("weak-relays");
@@ -252,18 +246,6 @@ fn server_names_the_setting_that_turns_members_away() {
 }
 
 #[test]
-#[ignore = "needs routers, releases; only waits"]
-fn new_homes_work_with_a_released_server() {
-    passes_beside_others("released-server");
-}
-
-#[test]
-#[ignore = "needs routers, releases; measures time"]
-fn tunnels_work_with_all_released_versions() {
-    passes("released-ends");
-}
-
-#[test]
 #[ignore = "needs routers; only waits"]
 fn node_joins_once_its_bootstrap_name_resolves() {
     passes_beside_others("late-name");
@@ -301,7 +283,7 @@ fn guide_moves_a_server() {
 
 #[test]
 #[ignore = "needs routers, releases; only waits"]
-fn guide_upgrades_without_a_lost_line() {
+fn guide_upgrades_a_network_in_order() {
     passes_beside_others("upgrade");
 }
 

@@ -326,6 +326,12 @@ impl Bed {
         id.with_context(|| format!("{host}: no node runs"))
     }
 
+    /// Replaces the program of a host by the tested one. Its node keeps running.
+    pub(crate) fn install_tested_program(&mut self, host: &str) -> anyhow::Result<()> {
+        self.node(host)?.start.program = None;
+        Ok(())
+    }
+
     /// The `opus-node` that is tested.
     pub(crate) fn tested_program(&self) -> &Path {
         &self.program
@@ -401,14 +407,13 @@ impl Bed {
         node.with_context(|| format!("{host}: no node was started"))
     }
 
-    /// Fails if a task of a node has panicked. Released nodes are not under test.
+    /// Fails if a task of a node has panicked.
     pub(crate) fn ensure_no_panic(&self) -> anyhow::Result<()> {
-        for (host, node) in &self.nodes {
+        for host in self.nodes.keys() {
             let log = log_of(host);
             let lines = log.lines().skip_while(|line| !line.contains("panicked"));
             let panic = lines.take(2).collect::<Vec<_>>().join(" ");
-            let is_released = node.start.program.is_some();
-            ensure!(panic.is_empty() || is_released, "{host}: {panic}");
+            ensure!(panic.is_empty(), "{host}: {panic}");
         }
         Ok(())
     }

@@ -22,7 +22,6 @@ mod operators;
 mod rates;
 mod reach;
 mod recovery;
-mod released;
 mod services;
 mod sessions;
 mod sites;
@@ -233,7 +232,7 @@ cases! {
     "weak-relays-early", 30, lending::weak_relays_early,
         "the same, if the stream starts while the network still forms";
     "carry-nothing", 30, lending::carry_nothing,
-        "a sink with `carry = nothing` sends under 20 kB/s, although released nodes ask for more";
+        "a sink with `carry = nothing` sends under 20 kB/s, although the source lacks slots";
     "carry-changed", 10, lending::carry_changed,
         "a relay switches to `carry = nothing`, and its children miss no frame";
     "no-capacity", 30, lending::no_capacity,
@@ -263,8 +262,8 @@ cases! {
         "the network's key replaces a dead server, whose expulsion then locks out no member";
     "move-server", 30, operators::move_server,
         "members follow their server's DNS name; until then, both sides say what is missing";
-    "upgrade", 60, operators::upgrade::node_by_node,
-        "a network of `9f07bb16` is upgraded node by node, and its feed loses no line";
+    "upgrade", 90, operators::upgrade::in_order,
+        "a network of `9f07bb16` is upgraded in order; both versions say what to upgrade";
     "port-443", 30, operators::port_443,
         "a home that may use only port 443 joins through the server's gateway";
 
@@ -274,21 +273,8 @@ cases! {
         "60 nodes in 20 homes idle cheaply, then run ten groups, shares and sites, and a stream";
     "town-lossy", 60, town::lossy,
         "20 homes with 1 % loss get two feeds and reach a share, also after the server's crash";
-    "town-released", 60, town::released,
-        "20 homes, of which ten run `9f07bb16`, get feeds from both versions and reach a share";
     "town-cpu", 60, town::cost::cpu,
-        "with a line a second to 20 homes, a release build needs half the CPU time of `9f07bb16`";
+        "with a line a second to 20 homes, a release build needs 6.5 ms of CPU time a second";
     "server-full", 75, town::server::full,
         "a server names the setting that turns members away, and they return once it is raised";
-
-    "released", 60, released::released,
-        "released and new nodes form one network and carry each other's frames";
-    "released-ends", 10, released::tunnel_ends,
-        "all released versions and this one reach each other's servers";
-    "released-punch", 60, released::punch,
-        "all released versions punch holes to this one over QUIC";
-    "released-relay", 10, released::tunnel_relay,
-        "a download of 10 MB between new nodes outlasts the circuits of released relays";
-    "released-server", 60, town::released_server,
-        "new and released homes get feeds and reach a share through a server of `9f07bb16`";
 }

@@ -84,8 +84,8 @@ impl Bed {
     }
 }
 
-/// Announces a server as a replica, in a way that every released node understands.
-pub(crate) async fn attach_replica(host: &str, app: &str, port: u16) -> anyhow::Result<Replica> {
+/// Announces a server as a replica.
+async fn attach_replica(host: &str, app: &str, port: u16) -> anyhow::Result<Replica> {
     let client = Client::connect(&[socket(host)], "replica").await?;
     let proto = Proto::Tcp;
     let mut attach = attachment(app, As::Replica);

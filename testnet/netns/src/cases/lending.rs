@@ -3,11 +3,10 @@
 use std::{ops::RangeInclusive, time::Duration};
 
 use anyhow::{Context, ensure};
-use opus_harness::{Release, scaled};
+use opus_harness::scaled;
 use opus_ipc::message::{NodeDoctor, OverlayShow};
 use tokio::time::Instant;
 
-use super::released;
 use crate::{
     Bed, Line, Start,
     bed::ask,
@@ -104,13 +103,11 @@ async fn overloaded() -> anyhow::Result<Option<String>> {
     Ok(None)
 }
 
-/// A released source plans paths, and released sinks look for parents. Returns the time until all
-/// have joined.
+/// The source plans paths, and the sinks look for parents. Returns the time until all have joined.
 pub(super) async fn carry_nothing(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
-    let program = released::unpack(Release::FIRST)?;
     let settings = |number| match number {
         2 => setting("carry=nothing"),
-        _ => Start::default().run_by(program.clone()),
+        _ => Start::default(),
     };
     // More sinks than the source has slots.
     start(bed, 15, settings).await?;

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use opus_harness::Release;
 use tokio::time::sleep;
 
 use self::{
@@ -14,7 +13,6 @@ use self::{
     setup::{HOMES, SERVER, Town},
     shares::Share,
 };
-use super::released::unpack;
 use crate::{Bed, Fault, Start, bed::PATIENCE};
 
 pub(super) mod cost;
@@ -120,50 +118,6 @@ pub(super) async fn lossy(bed: &mut Bed, limit: Duration) -> anyhow::Result<Dura
     two_feeds(bed, &town, &results, ["b1", "i1"]).await;
     results
         .check("share after the restart", shares::connect(bed, &shares))
-        .await;
-
-    results.finish(bed).map(|()| formed)
-}
-
-/// The homes `b`, `d`, `f` and so on run the release.
-pub(super) async fn released(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
-    let results = Results::default();
-    let program = unpack(Release::THIRD)?;
-    let town = Town::build(bed, &HOMES, 1)?;
-    let start = |host: &str| {
-        let mut released = town.members.iter().skip(1).step_by(2);
-        if released.any(|member| member == host) {
-            Start::plain().run_by(program.clone())
-        } else {
-            Start::plain()
-        }
-    };
-    town.start(bed, start).await?;
-    let formed = results.count(bed, "count", limit).await;
-
-    two_feeds(bed, &town, &results, ["a1", "b1"]).await;
-    results
-        .check("share", shares::run(bed, &[Share::for_all(&town)]))
-        .await;
-
-    results.finish(bed).map(|()| formed)
-}
-
-/// The server and `b1` run the release, whose default quota suffices for three homes.
-pub(super) async fn released_server(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
-    let results = Results::default();
-    let program = unpack(Release::THIRD)?;
-    let town = Town::build(bed, &HOMES[..3], 1)?;
-    let start = |host: &str| match host {
-        SERVER | "b1" => Start::plain().run_by(program.clone()),
-        _ => Start::plain(),
-    };
-    town.start(bed, start).await?;
-    let formed = results.count(bed, "count", limit).await;
-
-    two_feeds(bed, &town, &results, ["b1", "c1"]).await;
-    results
-        .check("share", shares::run(bed, &[Share::for_all(&town)]))
         .await;
 
     results.finish(bed).map(|()| formed)

@@ -2,16 +2,15 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use anyhow::{Context, ensure};
-use opus_harness::Release;
+use anyhow::ensure;
 use tokio::time::{Instant, sleep};
 
 use super::{
     feed::{COMPLETE, Feed, SHORT_LINE_BYTES},
     results::Results,
-    setup::{self, HOMES, SERVER, Town},
+    setup::{HOMES, SERVER, Town},
 };
-use crate::{Bed, Start, cases::released::unpack, usage::Usage};
+use crate::{Bed, Start, usage::Usage};
 
 /// A node that has just joined still looks for relays, near nodes and better parents.
 pub(super) const WARM_UP: Duration = Duration::from_secs(30);
@@ -23,32 +22,24 @@ const CPU_MEASURED: Duration = Duration::from_secs(30);
 const SERVER_BYTES_PER_S_MAX: f64 = 400.0;
 const HOME_BYTES_PER_S_MAX: f64 = 1_000.0;
 
-/// Processor time of the tested node, relative to that of the release.
-const CPU_RATIO_MAX: f64 = 0.5;
+/// Mean processor time of a node: half of the 13 ms that `9f07bb16` needs on the machine of
+/// docs/reference/performance.md.
+const CPU_MS_PER_S_MAX: f64 = 6.5;
 
-/// Measures the release and then the tested node, which must be a release build too.
+/// The tested node must be a release build.
 pub(crate) async fn cpu(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
     let results = Results::default();
-    let program = unpack(Release::THIRD)?;
     let town = Town::build(bed, &HOMES, 1)?;
-
-    // With the default profile, the released server has too few circuits for a feed.
-    let released = |host: &str| Start {
-        profile: (host == SERVER).then_some("server"),
-        ..Start::plain().run_by(program.clone())
-    };
-    town.start(bed, released).await?;
-    results.count(bed, "released count", limit).await;
-    let old = mean_cpu(bed, &town, &results, "released CPU").await;
-    setup::clear(bed).await?;
-
     town.start(bed, |_| Start::plain()).await?;
-    let formed = results.count(bed, "tested count", limit).await;
-    let new = mean_cpu(bed, &town, &results, "tested CPU").await;
+    let formed = results.count(bed, "count", limit).await;
 
-    let ratio = new.zip(old).context("a measurement is missing");
-    let ratio = ratio.and_then(|(new, old)| at_most(new / old, CPU_RATIO_MAX, "of the release"));
-    results.record("CPU ratio", ratio);
+    let rates = cpu_during_feed(bed, &town).await?;
+    let mean = rates.values().sum::<f64>() / rates.len() as f64;
+    let unit = format!(
+        "ms/s per node; server {:.2}, source {:.2}",
+        rates[SERVER], rates["a1"]
+    );
+    results.record("CPU", at_most(mean, CPU_MS_PER_S_MAX, &unit));
     results.finish(bed).map(|()| formed)
 }
 
@@ -77,19 +68,6 @@ pub(super) async fn idle(bed: &Bed, town: &Town, results: &Results) -> anyhow::R
     let busiest = at_most(rates[&hosts[0]], HOME_BYTES_PER_S_MAX, &unit);
     results.record("busiest idle home", busiest);
     Ok(())
-}
-
-/// Records and returns the mean processor time of a node, in milliseconds per second.
-async fn mean_cpu(bed: &Bed, town: &Town, results: &Results, name: &str) -> Option<f64> {
-    let rates = results.require(name, cpu_during_feed(bed, town).await)?;
-    let mean = rates.values().sum::<f64>() / rates.len() as f64;
-
-    let text = format!(
-        "{mean:.2} ms/s per node; server {:.2}, source {:.2}",
-        rates[SERVER], rates["a1"]
-    );
-    results.record(name, Ok(text));
-    Some(mean)
 }
 
 async fn cpu_during_feed(bed: &Bed, town: &Town) -> anyhow::Result<BTreeMap<String, f64>> {

@@ -1,17 +1,13 @@
 //! The hosts of a town, and the README's commands that make a network of them.
 
-use std::{fs, time::Duration};
+use std::time::Duration;
 
 use anyhow::Context;
 use opus_harness::scaled;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use crate::{
-    Bed, Home, Line, Nat, Start, Subcommand,
-    bed::{PATIENCE, directory},
-    sandbox,
-};
+use crate::{Bed, Home, Line, Nat, Start, Subcommand, bed::PATIENCE, sandbox};
 
 /// The only public host.
 pub(super) const SERVER: &str = "p1";
@@ -128,13 +124,4 @@ pub(in crate::cases) async fn command(bed: &Bed, host: &str, line: &str) -> anyh
     )
     .await;
     output.with_context(|| format!("{host}: {line}: no end"))?
-}
-
-/// Ends all nodes and removes their files, so that another network can use the hosts.
-pub(super) async fn clear(bed: &mut Bed) -> anyhow::Result<()> {
-    for host in bed.running() {
-        bed.crash(&host).await?;
-        fs::remove_dir_all(directory(&host))?;
-    }
-    Ok(())
 }
