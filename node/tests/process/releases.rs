@@ -1,15 +1,18 @@
-//! The promises to users of released versions: their commands keep working, their data opens, and
-//! their nodes form one network with new ones.
+//! The data that earlier versions left on disk opens whole.
 
-use std::{fs, path::Path};
+use std::fs;
 
 use serde_json::Value;
 
-use super::bench::{Bench, Namespaces, Node, PROGRAM, Release, Running, TCP, printed, until};
+use super::bench::{Bench, Clock, Namespaces, Node, Release, Running, TCP, until};
 
-mod closed_network;
-mod closed_state;
-mod interface;
+mod archive;
+mod fourth;
+mod third;
+
+/// Noon on 31 December 2026. The second and third releases wrote their state in that month, and a
+/// node keeps its traffic for three months. The codes of the third are still open.
+const END_OF_2026_UNIX_S: i64 = 1_798_718_400;
 
 /// A bench with the files that a release left.
 fn with_state(release: Release) -> Bench {
@@ -20,13 +23,26 @@ fn with_state(release: Release) -> Bench {
 
 /// Starts a node on the data directory `state` of the archive, with the socket `NAME/s`.
 async fn resume(bench: &Bench, state: &str, name: &str, flags: &str) -> Node {
+    resume_at(bench, None, state, name, flags).await
+}
+
+async fn resume_at(
+    bench: &Bench,
+    clock: Option<&Clock>,
+    state: &str,
+    name: &str,
+    flags: &str,
+) -> Node {
     let identity = bench
         .json(&format!("id show --key {state}/identity.key"))
         .await;
     let line = format!("run --data-dir {state} --socket {name}/s --listen {TCP} --no-mdns {flags}");
-    let node = Node::new(bench.command(&line), bench.path(name))
-        .started()
-        .await;
+    let mut node = Node::new(bench.command(&line), bench.path(name));
+    if let Some(clock) = clock {
+        clock.apply(&mut node.command);
+    }
+    node.start().await;
+
     assert_eq!(identity["peer_id"], node.id().await);
     assert!(!bench.path(state).join("corrupt").exists(), "{state}");
     node
@@ -68,8 +84,11 @@ fn assert_contains(new: &Value, old: &Value, path: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases; only waits"]
-async fn released_state_opens_completely() {
+#[ignore = "needs namespaces, xz; only waits"]
+async fn first_release_state_opens_completely() {
+    if !enter_loopback().await {
+        return;
+    }
     let bench = with_state(Release::FIRST);
     let nodes = [
         resume(&bench, "node-1", "a", "").await,
@@ -85,22 +104,23 @@ async fn released_state_opens_completely() {
     assert_eq!(bench.json("--socket b/s usage").await, usage);
 }
 
-/// Like [`Namespaces::enter`]. The stored nodes of the second release name peers that are not
-/// theirs to dial, so they get only loopback.
+/// Like [`Namespaces::enter`]. The stored nodes name peers that are not theirs to dial, so they
+/// get only loopback.
 async fn enter_loopback() -> bool {
     Namespaces::NETWORK.enter().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs namespaces, releases; only waits"]
+#[ignore = "needs namespaces, xz, faketime; only waits"]
 async fn second_release_state_gives_its_stored_output() {
-    if !enter_loopback().await {
+    if !Clock::enter_namespaces().await {
         return;
     }
     let bench = with_state(Release::SECOND);
-    let _first = resume(&bench, "node-1", "1", "--config opus.toml").await;
+    let clock = Clock::at(&bench, END_OF_2026_UNIX_S).await;
+    let _first = resume_at(&bench, Some(&clock), "node-1", "1", "--config opus.toml").await;
     bench.replace(".config/opus/joined.toml", &stored(&bench, "joined.toml"));
-    let _second = resume(&bench, "node-2", "2", "").await;
+    let _second = resume_at(&bench, Some(&clock), "node-2", "2", "").await;
     for node in [1, 2] {
         for (command, file) in [
             ("usage", "usage"),
@@ -128,7 +148,7 @@ async fn second_release_state_gives_its_stored_output() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs namespaces, releases; only waits"]
+#[ignore = "needs namespaces, xz; only waits"]
 async fn released_codes_and_permits_are_valid() {
     if !enter_loopback().await {
         return;
@@ -166,12 +186,13 @@ async fn released_codes_and_permits_are_valid() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases; only waits"]
+#[ignore = "needs xz; only waits"]
 async fn released_settings_and_specs_are_valid() {
     for release in Release::all() {
         let bench = with_state(release);
         let file = match release {
             Release::THIRD => "home-1/.config/opus/opus.toml",
+            Release::FOURTH => "node-1/owner.toml",
             _ => "opus.toml",
         };
         bench
@@ -182,7 +203,8 @@ async fn released_settings_and_specs_are_valid() {
         let apps: &[&str] = match release {
             Release::FIRST => &["kv", "news", "game"],
             Release::SECOND => &["news", "chat", "web", "hello", "empty"],
-            _ => &["news", "chat", "hall", "empty", "gone"],
+            Release::THIRD => &["news", "chat", "hall", "empty", "gone"],
+            _ => &["news", "files", "chat", "hall", "empty", "gone"],
         };
         let sign = async |app: &str| {
             let line = format!("app sign {app}.toml --key owner.key --out again.app");
@@ -204,84 +226,5 @@ async fn released_settings_and_specs_are_valid() {
                 deploy(app).await;
             }
         }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases; only waits"]
-async fn settings_are_shown_as_in_the_latest_releases() {
-    let bench = Bench::new();
-    for release in Release::all().filter(|&release| release != Release::FIRST) {
-        for profile in ["home", "server", "isolated"] {
-            // The default of this key is higher than in the releases.
-            let line =
-                format!("config show --origin --profile {profile} --set limits.connections=100");
-            let old = bench
-                .command_of(&release.node(), &line)
-                .output()
-                .await
-                .unwrap();
-            assert!(old.status.success(), "{old:?}");
-
-            let new = bench.text(&line).await;
-            for setting in printed(&old).lines() {
-                assert!(new.lines().any(|line| line == setting), "{setting}: {new}");
-            }
-        }
-    }
-}
-
-/// Connects a node of `second` to one of `first`, and sends a file each way with the commands of
-/// `client`.
-async fn mix([first, second]: [&Path; 2], client: &Path) {
-    let mut bench = Bench::new();
-    bench.program = first.to_owned();
-    let a = bench.local("a", "").await;
-    bench.program = second.to_owned();
-    let b = bench.join("b", &a, "").await;
-    a.knows(&b.id().await).await;
-    b.knows(&a.id().await).await;
-    bench.program = client.to_owned();
-    assert_eq!(bench.json("--socket a/s status").await["verdict"], "ok");
-    bench.deploy_film("a").await;
-    bench.transfer("a", "b", 200_000).await;
-    bench.transfer("b", "a", 100_000).await;
-    for log in [a.log(), b.log()] {
-        assert!(
-            !log.contains("PEER_ABUSE"),
-            "a node banned the other: {log}"
-        );
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases; only waits"]
-async fn new_node_joins_a_released_one() {
-    for release in Release::all() {
-        mix([&release.node(), PROGRAM.as_ref()], PROGRAM.as_ref()).await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases; only waits"]
-async fn released_node_joins_a_new_one() {
-    for release in Release::all() {
-        mix([PROGRAM.as_ref(), &release.node()], PROGRAM.as_ref()).await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases; only waits"]
-async fn released_client_uses_this_node() {
-    for release in Release::all() {
-        mix([PROGRAM.as_ref(); 2], &release.node()).await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases; only waits"]
-async fn this_client_uses_a_released_node() {
-    for release in Release::all() {
-        mix([&release.node(); 2], PROGRAM.as_ref()).await;
     }
 }

@@ -204,6 +204,14 @@ pub fn noise(bytes: usize) -> Vec<u8> {
     (1..).flat_map(word).take(bytes).collect()
 }
 
+/// Runs a command that must succeed, and returns its output.
+pub async fn output_of(mut command: Command) -> String {
+    let line = format!("{:?}", command.as_std());
+    let output = ends(&line, command.output()).await.unwrap();
+    assert!(output.status.success(), "{line}: {}", errors(&output));
+    printed(&output)
+}
+
 pub fn code(output: &Output) -> i32 {
     output.status.code().unwrap()
 }

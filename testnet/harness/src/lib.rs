@@ -1,4 +1,4 @@
-//! Real processes for tests: nodes, commands, released programs, namespaces and Chromium.
+//! Real processes for tests: nodes, commands, stored data, namespaces and Chromium.
 //!
 //! A [`Bench`] is a temporary directory in which they run. Helpers panic instead of returning
 //! errors, and a panic message in the log of a [`Node`] or a [`Process`] fails the test.
@@ -12,6 +12,7 @@
 mod bench;
 pub mod chaos;
 mod chromium;
+mod clock;
 mod node;
 mod pebble;
 mod process;
@@ -21,11 +22,12 @@ mod system;
 mod wait;
 
 pub use self::{
-    bench::{Bench, COMPLETE, QUIC, TCP, code, errors, noise, printed},
+    bench::{Bench, COMPLETE, QUIC, TCP, code, errors, noise, output_of, printed},
     chromium::{Accessible, Chromium},
+    clock::Clock,
     node::{Node, ask, attachment},
     process::{Process, assert_no_panic, send_signal},
-    releases::Release,
+    releases::{Release, unpack},
     running::Running,
     system::{Namespaces, is_installed, is_isolated, require_programs},
     wait::{ends, eventually, poll_for, scaled, time_factor, until, wait_timeout},
