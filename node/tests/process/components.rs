@@ -166,6 +166,23 @@ pub(crate) async fn serves(node: &Node, app: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn component_gets_its_documented_variables() {
+    let bench = Bench::new();
+    let mut approved = Approved::new(&bench);
+    let script = r#"test -S "$OPUS_SOCKET" && test "$OPUS_LEASE" &&
+                    echo "variables $OPUS_APP $OPUS_NODE $OPUS_SLOTS""#;
+    let digest = approved.script("show", 1, script).await;
+    let node = approved.node().await;
+    let app = deploy(&node, "show", 1, &digest).await;
+
+    let line = wait_for_log(&node, &app.name, "variables").await;
+    assert_eq!(
+        line,
+        format!("variables {} {} 1", app.name, node.id().await)
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; only waits"]
 async fn component_reaches_only_its_own_application() {
     let bench = Bench::new();
