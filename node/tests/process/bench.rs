@@ -1,12 +1,7 @@
 //! The harness, with the `opus-node` of this build.
 
 use std::{
-    fs, io,
-    net::SocketAddr,
-    ops::{Deref, DerefMut},
-    os::unix::fs::PermissionsExt,
-    path::Path,
-    sync::Mutex,
+    fs, io, net::SocketAddr, ops::Deref, os::unix::fs::PermissionsExt, path::Path, sync::Mutex,
 };
 
 pub(crate) use opus_harness::*;
@@ -40,12 +35,6 @@ impl Deref for Bench {
 
     fn deref(&self) -> &Self::Target {
         &self.0
-    }
-}
-
-impl DerefMut for Bench {
-    fn deref_mut(&mut self) -> &mut Self::Target {
-        &mut self.0
     }
 }
 

@@ -1,29 +1,13 @@
 //! Installs the Python and JavaScript clients outside the checkout, and runs their own tests
-//! against this node and the released ones. The tutorial installs them from their folders.
+//! against this node. The tutorial installs them from their folders.
 
 pub(crate) mod shell;
 
 use self::shell::{HAS_NODE_JS, HAS_PYTHON, require, run};
-use super::bench::{Bench, Release};
+use super::bench::Bench;
 
 const PYTHON_SUITE: &str = "PYTHONPATH=$PWD/site python3 -m unittest -v";
 const JAVASCRIPT_SUITE: &str = "node inbox.test.mjs\nnode client.test.mjs\nnode state.test.mjs";
-
-async fn run_against_releases(bench: &Bench, suite: &str) {
-    for release in Release::all() {
-        // Later releases have every other feature that the clients' tests need.
-        let lacks = match release {
-            Release::FIRST => "NODE_IS_RELEASED=1",
-            Release::SECOND => "NODE_LACKS=private",
-            _ => "",
-        };
-        let variables = format!(
-            "{lacks} NODE_IGNORES_DELAY=1 NODE_LACKS_STATE=1 NODE_PROGRAM='{}'",
-            release.node().display()
-        );
-        run(bench, &format!("export {variables}\n{suite}")).await;
-    }
-}
 
 async fn with_python_wheel() -> Bench {
     let bench = Bench::new();
@@ -42,12 +26,6 @@ async fn with_python_wheel() -> Bench {
 #[ignore = "needs pip"]
 async fn python_wheel_passes_its_tests() {
     run(&with_python_wheel().await, PYTHON_SUITE).await;
-}
-
-#[tokio::test]
-#[ignore = "needs releases, pip"]
-async fn python_wheel_works_with_released_nodes() {
-    run_against_releases(&with_python_wheel().await, PYTHON_SUITE).await;
 }
 
 #[tokio::test]
@@ -89,10 +67,4 @@ async fn with_javascript_package() -> Bench {
 #[ignore = "needs npm"]
 async fn javascript_package_passes_its_tests() {
     run(&with_javascript_package().await, JAVASCRIPT_SUITE).await;
-}
-
-#[tokio::test]
-#[ignore = "needs releases, npm"]
-async fn javascript_package_works_with_released_nodes() {
-    run_against_releases(&with_javascript_package().await, JAVASCRIPT_SUITE).await;
 }

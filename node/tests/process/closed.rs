@@ -7,7 +7,7 @@ mod service;
 use std::fs;
 
 use futures::future::join_all;
-use opus_harness::{Release, until};
+use opus_harness::until;
 use serde_json::{Value, json};
 
 use super::bench::{Bench, Node, QUIC, Running, TCP};
@@ -170,32 +170,11 @@ async fn expulsion_needs_the_key_and_ends_the_code() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases; only waits"]
-async fn strangers_of_each_version_learn_nothing() {
-    assert_strangers_learn_nothing(Release::all().collect()).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn stranger_of_this_version_learns_nothing() {
-    assert_strangers_learn_nothing(Vec::new()).await;
-}
-
-/// The strangers are one node of this version, and one of each release.
-async fn assert_strangers_learn_nothing(releases: Vec<Release>) {
+async fn stranger_learns_nothing() {
     let [host, outside] = [Bench::new(), Bench::new()];
     let first = start(&host, "create", TCP).await;
     host.deploy("n", "secret", "multicast", "").await;
     let flags = format!("--listen {TCP} --bootstrap {}", first.address("tcp").await);
-    let mut strangers = Vec::new();
-    for release in releases {
-        let name = format!("old{}", strangers.len());
-        strangers.push(
-            outside
-                .unstarted_by(&release.node(), &name, &flags)
-                .started()
-                .await,
-        );
-    }
     let stranger = outside.node("n", &flags).await;
     until("the stranger knows why", async || {
         stranger
@@ -211,10 +190,7 @@ async fn assert_strangers_learn_nothing(releases: Vec<Release>) {
             .await;
     }
     assert!(first.peers().await.is_empty());
-    for node in strangers.iter().chain([&stranger]) {
-        let list = format!("--socket {} app list", node.socket.display());
-        assert_eq!(outside.json(&list).await, json!([]));
-    }
+    assert_eq!(outside.json("--socket n/s app list").await, json!([]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

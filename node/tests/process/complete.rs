@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    bench::{Release, ends, eventually},
+    bench::{ends, eventually},
     groups::fixture::{Inbox, Network, Program, assert_gapless, code, number, numbered, of_sender},
 };
 
@@ -302,32 +302,6 @@ async fn sink_without_a_position_gets_the_frames_of_its_absence() {
     params.since_ms = u64::try_from(attached_at.elapsed().as_millis() + 300).ok();
     let sink = network.attach_with(1, &params).await.unwrap();
     assert_gapless(&sink.frames().await.until(5).await, 1..6);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases"]
-async fn released_node_receives_and_sends_with_a_delivery_table() {
-    for release in Release::all() {
-        let mut network = feed(2, "keep_s = 1\n").await;
-        network.add(&release.node()).await;
-        let (source, mut sinks) = joined(&network).await;
-        let receive = async |sink: &Program| sink.frames().await.until(99).await;
-        let all = join_all(sinks.iter().map(receive));
-        for frames in tokio::join!(all, send_all(&source, 0..100, 10_000)).0 {
-            assert_gapless(&frames, 0..100);
-        }
-        source.detach().await;
-        sinks.pop().unwrap().detach().await;
-
-        let params = network.params(As::Source);
-        let old = eventually("a source", async || {
-            network.attach_with(2, &params).await.ok()
-        });
-        let old = old.await;
-        old.members(|it| it.sinks.len() == 1).await;
-        send_all(&old, 0..100, 10_000).await;
-        assert_gapless(&receive(&sinks[0]).await, 0..100);
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,9 +11,7 @@ use tokio::{
     net::{TcpListener, TcpStream, UdpSocket, UnixStream},
 };
 
-use crate::bench::{
-    Bench, Node, Release, Running, TCP, assert_reset, ends, eventually, free_address, noise,
-};
+use crate::bench::{Bench, Node, Running, assert_reset, ends, eventually, free_address, noise};
 
 /// The service `box` at node `a`, with TCP port 22 and UDP port 53, and node `b` for its clients.
 struct Fixture {
@@ -282,32 +280,4 @@ async fn rejects_bad_ports_and_listeners() {
         );
         assert_eq!(ends("the end", events.next()).await, None);
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases; only waits"]
-async fn carries_clients_through_a_released_node() {
-    let net = Fixture::start().await;
-    let flags = format!(
-        "--listen {TCP} --no-mdns --bootstrap {}",
-        net.a.address("tcp").await
-    );
-    let old = net
-        .bench
-        .unstarted_by(&Release::SECOND.node(), "old", &flags);
-    let _old = old.started().await;
-    let (mut forward, at) = net.forward("old", "0:22").await;
-    let cut = net.cut_one_of_three(&mut forward, at).await;
-    assert!(cut["why"].as_str().unwrap().contains("older version"));
-
-    let (_forward, at) = net.forward("old", "0:53/udp").await;
-    let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    client.send_to(b"x", at).await.unwrap();
-    ends("the datagram", net.udp.recv(&mut [0])).await.unwrap();
-
-    let mut forward = Running::start(&net.bench, "--socket old/s forward box -");
-    forward.write("1").await;
-    net.accept().await.write_all(b"bye").await.unwrap();
-    assert_eq!(rest_of(&mut forward.output).await, b"bye");
-    assert_eq!(forward.exit().await, 0);
 }

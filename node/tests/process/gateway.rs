@@ -16,8 +16,8 @@ use tokio::{
 };
 
 use super::{
-    bench::{Bench, Node, Release, TCP, ends, eventually, new_client, noise},
-    services::{echo, echo_time, finds, logged_address, replica},
+    bench::{Bench, Node, ends, eventually, new_client, noise},
+    services::{echo, logged_address, replica},
 };
 
 mod dns;
@@ -36,19 +36,9 @@ struct Pair {
 
 impl Pair {
     async fn new() -> Self {
-        Self::by(Bench::new(), |bench, name, line| {
-            bench.unstarted(name, line)
-        })
-        .await
-    }
-
-    /// `create` prepares a node from its name and its flags.
-    async fn by(bench: Bench, create: impl Fn(&Bench, &str, &str) -> Node) -> Self {
-        let flags = format!("--listen {TCP} --no-mdns");
-        let gateway = format!("{flags} --set gateway=web=127.0.0.1:0");
-        let front = create(&bench, "a", &gateway).started().await;
-        let joining = format!("{flags} --bootstrap {}", front.address("tcp").await);
-        let back = create(&bench, "b", &joining).started().await;
+        let bench = Bench::new();
+        let front = bench.local("a", "--set gateway=web=127.0.0.1:0").await;
+        let back = bench.join("b", &front, "").await;
         bench.deploy("a", "web", "service", "").await;
         Self {
             gate: logged_address(&front, "clients of web").await,
@@ -290,33 +280,4 @@ async fn clients_fail_over_from_a_frozen_node() {
         assert_eq!(pair.greeted().await.1, 0);
     }
     println!("20 clients after a freeze: {:?}", frozen.elapsed());
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases"]
-async fn tunnels_work_with_a_released_node_at_either_end() {
-    for release in Release::all() {
-        for released in ["a", "b"] {
-            let bench = Bench::new();
-            let old = release.node();
-            let create = |bench: &Bench, name: &str, line: &str| {
-                if name == released {
-                    bench.unstarted_by(&old, name, line)
-                } else {
-                    bench.unstarted(name, line)
-                }
-            };
-            let mut pair = Pair::by(bench, create).await;
-            let port = echo().await;
-            let _attached = replica(&pair.back, "web", port).await;
-            finds(&pair.front, "web", &[&format!("127.0.0.1:{port}")]).await;
-            echo_time(pair.gate, 20, 300_000).await;
-            if released == "b" {
-                let stream = tunnel(&pair.front, port, Proto::Tcp).await.unwrap();
-                pair.back.kill().await;
-                assert_reset("the released node is killed", stream).await;
-            }
-            assert!(!pair.front.log().contains("PEER_ABUSE"));
-        }
-    }
 }

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use tokio::time::{Instant, interval};
 
 use self::fixture::{Inbox, Network, Program, assert_gapless, code, number, numbered, of_sender};
-use super::bench::{COMPLETE, Release};
+use super::bench::COMPLETE;
 
 /// A timed group whose deadline no loaded machine misses.
 const GAME: &str = "[sla]\ndeadline_ms = 10000\n";
@@ -151,30 +151,6 @@ async fn stalled_member_stops_only_its_own_direct_messages() {
     assert_eq!(number(&other.frames().await.next().await), 7);
     let frames = stalled.frames().await.until(accepted - 1).await;
     assert_gapless(&frames, 0..accepted);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases; only waits"]
-async fn released_node_gets_all_frames_that_it_supports() {
-    for release in Release::all() {
-        let mut network = Network::start(1, "multi-sender", GAME).await;
-        network.add(&release.node()).await;
-        let new = peers(&network, &[0, 0]).await;
-        let old = network.attach(1, As::Peer).await;
-        old.send(numbered(0, 8)).await;
-        assert_eq!(new[1].frames().await.next().await.src, old.id);
-        new[1].send(numbered(1, 8)).await;
-        let mut inbox = old.frames().await;
-        let frames = inbox.until(1).await;
-        assert_eq!(frames.last().unwrap().src, new[1].id);
-        let direct = new[0].send_to(old.id, numbered(2, 8)).await;
-        if release == Release::FIRST {
-            assert_eq!(code(&direct), Some(Code::Unsupported));
-        } else {
-            direct.unwrap();
-            assert_ne!(inbox.next().await.flags & Frame::DIRECT, 0);
-        }
-    }
 }
 
 /// Ticks of a player before and after the crash, at 20 Hz.

@@ -13,6 +13,7 @@ use libp2p::{
     },
     identity, tcp,
 };
+use opus_core::protocol;
 use opus_transport::net::transport::secure;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -26,11 +27,11 @@ const GROWTH_MAX: u64 = 64 << 20;
 
 /// Our protocols, then libp2p's. The test asserts that the node supports each of them.
 const PROTOCOLS: [&str; 8] = [
-    "/opus/probe/1",
-    "/opus/overlay/1",
-    "/opus/site/1",
-    "/opus/frames/1",
-    "/opus/main/kad/1",
+    protocol!("probe"),
+    protocol!("overlay"),
+    protocol!("site"),
+    protocol!("frames"),
+    protocol!("kad/main"),
     "/ipfs/id/1.0.0",
     "/ipfs/id/push/1.0.0",
     "/ipfs/ping/1.0.0",

@@ -11,8 +11,8 @@ use tokio::{
 
 use super::{
     bench::{
-        Bench, Namespaces, Node, PROGRAM, Release, Running, TCP, assert_has, ends, errors,
-        free_address, noise, until,
+        Bench, Namespaces, Node, PROGRAM, Running, TCP, assert_has, ends, errors, free_address,
+        noise, until,
     },
     disk::bytes_below,
 };
@@ -75,29 +75,13 @@ async fn ready_holders(bench: &Bench, node: &str) -> Vec<Value> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn site_is_updated_rolled_back_repaired_and_retired() {
-    run_site_lifecycle(None).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases"]
-async fn site_lifecycle_works_with_a_released_bootstrap_node() {
-    run_site_lifecycle(Some(Release::FIRST)).await;
-}
-
-/// A node of `bootstrap`, or else of this version, introduces the others and must accept the spec.
-async fn run_site_lifecycle(bootstrap: Option<Release>) {
     let bench = with_site();
-    let flags = format!("--listen {TCP} --no-mdns");
-    let first = match bootstrap {
-        Some(release) => bench.unstarted_by(&release.node(), "old", &flags),
-        None => bench.unstarted("old", &flags),
-    };
-    let first = first.started().await;
+    let first = bench.local("first", "").await;
     let _a = bench.join("a", &first, "").await;
     let b = bench.join("b", &first, HOSTING).await;
     let deployed = bench.json(&format!("{DEPLOY} --copies 1")).await;
     assert_eq!([&deployed["files"], &deployed["holders"]], [2, 1]);
-    assert_has(&bench.text("--socket old/s app list").await, "site.");
+    assert_has(&bench.text("--socket first/s app list").await, "site.");
     assert_has(
         &bench.text("--socket b/s status --all").await,
         deployed["app"].as_str().unwrap(),

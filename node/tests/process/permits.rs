@@ -1,4 +1,4 @@
-//! Only nodes with the owner's permit send, serve and receive, also next to released nodes.
+//! Only nodes with the owner's permit send, serve and receive, also next to a stranger.
 
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt},
@@ -6,21 +6,21 @@ use tokio::{
     time::{Duration, timeout},
 };
 
-use super::{
-    bench::{
-        Bench, Node, Release, Running, TCP, assert_has, code, ends, errors, eventually, printed,
-        until,
-    },
-    services::replica,
-};
+use super::bench::{Bench, Clock, Node, Running, TCP, code, eventually, printed, until};
 
 const DENIED: i32 = 4;
 /// Interval at which a test repeats a line until it arrives.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(200);
 
+/// A node that acts without a valid permit. Its clock is behind, so it accepts an expired one, and
+/// only the checks of the other nodes stop it.
+const STRANGER: usize = 3;
+const STRANGER_LAG_S: i64 = 3_600;
+
 /// Nodes in the directories "0", "1" and so on. Node 0 is the others' bootstrap peer.
 struct Network {
     nodes: Vec<Node>,
+    stranger_clock: Option<Clock>,
     bench: Bench,
 }
 
@@ -28,26 +28,46 @@ struct Network {
 struct Program(Running, Vec<u8>);
 
 impl Network {
-    /// Starts one node for each letter: `n` runs this version, `r` the release without permits, and
-    /// `p` the one with permits.
-    async fn start(versions: &str) -> Self {
+    async fn start(count: usize) -> Self {
         let bench = Bench::new();
-        let mut flags = format!("--listen {TCP} --no-mdns");
-        let mut nodes = Vec::new();
-        for (index, version) in versions.chars().enumerate() {
-            let program = match version {
-                'r' => Release::FIRST.node(),
-                'p' => Release::SECOND.node(),
-                _ => bench.program.clone(),
-            };
-            let node = bench.unstarted_by(&program, &index.to_string(), &flags);
-            let node = node.started().await;
-            if index == 0 {
-                flags = format!("{flags} --bootstrap {}", node.address("/tcp/").await);
-            }
-            nodes.push(node);
+        let mut nodes = vec![bench.local("0", "").await];
+        for index in 1..count {
+            nodes.push(bench.join(&index.to_string(), &nodes[0], "").await);
         }
-        Self { nodes, bench }
+        Self {
+            nodes,
+            stranger_clock: None,
+            bench,
+        }
+    }
+
+    /// Three nodes and the [`STRANGER`]. Repeats the test in namespaces. `None` outside them.
+    async fn with_stranger() -> Option<Self> {
+        if !Clock::enter_namespaces().await {
+            return None;
+        }
+
+        let mut network = Self::start(STRANGER).await;
+        let clock = Clock::at(&network.bench, Clock::real_unix_s() - STRANGER_LAG_S).await;
+        let first = network.nodes[0].address("/tcp/").await;
+        let flags = format!("--listen {TCP} --no-mdns --bootstrap {first}");
+        let mut stranger = network.bench.unstarted(&STRANGER.to_string(), &flags);
+        clock.apply(&mut stranger.command);
+        network.nodes.push(stranger.started().await);
+        network.stranger_clock = Some(clock);
+        Some(network)
+    }
+
+    /// Starts a command at the stranger, with a permit for `role` that only its node accepts.
+    async fn spawn_stranger(&self, role: &str, line: &str) -> Program {
+        let until = Clock::real_unix_s() - STRANGER_LAG_S / 3;
+        let flags = format!("--role {role} --until {until}");
+        let permit = self.permit(STRANGER, &flags).await;
+
+        let line = format!("--socket {STRANGER}/s {line} --permit {permit}");
+        let mut command = self.bench.command(&line);
+        self.stranger_clock.as_ref().unwrap().apply(&mut command);
+        Program(Running::spawn(&mut command), Vec::new())
     }
 
     /// Signs a version of "news" into `news.app`.
@@ -131,7 +151,7 @@ const SEND: &str = "[access]\nsend = \"owner\"\n";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn permit_is_stored_until_the_serial_rises() {
-    let mut network = Network::start("nn").await;
+    let mut network = Network::start(2).await;
     network.deploy("multicast", 1, SEND).await;
     assert_eq!(network.exit_code(1, "publish news").await, DENIED);
     for (node, flags) in [
@@ -169,7 +189,7 @@ async fn permit_is_stored_until_the_serial_rises() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn receiver_leaves_its_partners_when_its_permit_ends() {
-    let network = Network::start("nn").await;
+    let network = Network::start(2).await;
     let tables = "[sla]\nreliability = 1.0\n[delivery]\npatience_ms = 120000\nkeep_s = 600\n\
                   [access]\nreceive = \"owner\"\n";
     network.deploy("multicast", 1, tables).await;
@@ -192,17 +212,14 @@ async fn receiver_leaves_its_partners_when_its_permit_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases; only waits"]
-async fn tables_survive_tuning_and_released_tools() {
-    let network = Network::start("nr").await;
+async fn tables_survive_tuning_and_updates() {
+    let network = Network::start(1).await;
     let tables = format!("[sla]\nreliability = 1.0\n{SEND}");
     network.deploy("multicast", 1, &tables).await;
     let bench = &network.bench;
-    let tune = "--socket 0/s app tune news --key owner.key --alpha";
-    let mut released = bench.command_of(&Release::FIRST.node(), &format!("{tune} 3"));
-    let refused = ends("app tune", released.output()).await.unwrap();
-    assert_has(&errors(&refused), "[access] is missing");
-    bench.json(&format!("{tune} 2")).await;
+    bench
+        .json("--socket 0/s app tune news --key owner.key --alpha 2")
+        .await;
     let spec = &bench.json("--socket 0/s app show news").await["spec"];
     assert_eq!(spec["version"], 2);
     assert_eq!(spec["access"]["send"], "owner");
@@ -211,13 +228,14 @@ async fn tables_survive_tuning_and_released_tools() {
     assert_eq!(network.exit_code(0, "app update news.app").await, 1);
 }
 
-/// Node 0 is released, so it drops the permits that it forwards, and follows the stranger.
-async fn released_stranger_reaches_no_new_node(kind: &str) {
-    let network = Network::start("rnnn").await;
+async fn stranger_reaches_no_other_node(kind: &str) {
+    let Some(network) = Network::with_stranger().await else {
+        return;
+    };
     network.deploy(kind, 1, SEND).await;
     let mut subscriber = network.spawn(2, "subscribe news --follow");
-    let mut unprotected = network.spawn(0, "subscribe news --follow");
-    let mut stranger = network.spawn(0, "publish news");
+    let mut unprotected = network.spawn(STRANGER, "subscribe news --follow");
+    let mut stranger = network.spawn_stranger("send", "publish news").await;
     unprotected
         .until("stranger", &mut [(&mut stranger, "stranger")])
         .await;
@@ -225,37 +243,37 @@ async fn released_stranger_reaches_no_new_node(kind: &str) {
     let mut owner = network.spawn(1, "publish news --key owner.key");
     let senders = &mut [(&mut stranger, "stranger"), (&mut owner, "owner")];
     let mut received = subscriber.until("owner", senders).await;
-    // The released node follows the owner too, and forwards its frames.
-    unprotected.until("owner", senders).await;
     senders[1].1 = "later";
     received.extend(subscriber.until("later", senders).await);
 
     // The owner moves to another node, which the stranger must not prevent either.
     drop(owner);
-    let mut owner = network.spawn(3, "publish news --key owner.key --standby");
+    let mut owner = network.spawn(0, "publish news --key owner.key --standby");
     let senders = &mut [(&mut stranger, "stranger"), (&mut owner, "moved")];
     received.extend(subscriber.until("moved", senders).await);
     assert!(!received.concat().contains("stranger"), "{received:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases; only waits"]
-async fn released_stranger_cannot_take_a_stream() {
-    released_stranger_reaches_no_new_node("multicast").await;
+#[ignore = "needs namespaces, faketime; only waits"]
+async fn stranger_cannot_take_a_stream() {
+    stranger_reaches_no_other_node("multicast").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases; only waits"]
-async fn released_stranger_cannot_take_a_group() {
-    released_stranger_reaches_no_new_node("multi-sender").await;
+#[ignore = "needs namespaces, faketime; only waits"]
+async fn stranger_cannot_take_a_group() {
+    stranger_reaches_no_other_node("multi-sender").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases; only waits"]
-async fn private_stream_drops_a_released_subscriber() {
-    let network = Network::start("nnr").await;
+#[ignore = "needs namespaces, faketime; only waits"]
+async fn private_stream_drops_a_stranger() {
+    let Some(network) = Network::with_stranger().await else {
+        return;
+    };
     network.deploy("multicast", 1, SEND).await;
-    let mut stranger = network.spawn(2, "subscribe news");
+    let mut stranger = network.spawn_stranger("receive", "subscribe news").await;
     let mut owner = network.spawn(0, "publish news --key owner.key");
     stranger.until("open", &mut [(&mut owner, "open")]).await;
 
@@ -279,24 +297,23 @@ async fn private_stream_drops_a_released_subscriber() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases; only waits"]
-async fn private_stream_crosses_releases_in_both_directions() {
-    for versions in ["np", "pn"] {
-        let network = Network::start(versions).await;
-        let private = format!("{SEND}receive = \"owner\"");
-        network.deploy("multicast", 1, &private).await;
-        let mut owner = network.spawn(0, "publish news --key owner.key");
-        assert_eq!(network.exit_code(1, "subscribe news").await, DENIED);
-        let permit = network.permit(1, "--role receive").await;
-        let mut member = network.spawn(1, &format!("subscribe news --permit {permit}"));
-        member.until("secret", &mut [(&mut owner, "secret")]).await;
-    }
+async fn private_stream_reaches_only_a_receiver_with_a_permit() {
+    let network = Network::start(2).await;
+    let private = format!("{SEND}receive = \"owner\"");
+    network.deploy("multicast", 1, &private).await;
+    let mut owner = network.spawn(0, "publish news --key owner.key");
+    assert_eq!(network.exit_code(1, "subscribe news").await, DENIED);
+    let permit = network.permit(1, "--role receive").await;
+    let mut member = network.spawn(1, &format!("subscribe news --permit {permit}"));
+    member.until("secret", &mut [(&mut owner, "secret")]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases; only waits"]
+#[ignore = "needs namespaces, faketime; only waits"]
 async fn clients_reach_only_permitted_replicas() {
-    let network = Network::start("rnnn").await;
+    let Some(network) = Network::with_stranger().await else {
+        return;
+    };
     network
         .deploy("service", 1, "[access]\nserve = \"owner\"")
         .await;
@@ -305,7 +322,9 @@ async fn clients_reach_only_permitted_replicas() {
         servers.push(TcpListener::bind("127.0.0.1:0").await.unwrap());
     }
     let ports = [0, 1, 2].map(|index| servers[index].local_addr().unwrap().port());
-    let _stranger = replica(&network.nodes[0], "news", ports[0]).await;
+    let share = format!("share 80:{} --name news --json", ports[0]);
+    let mut stranger = network.spawn_stranger("serve", &share).await;
+    stranger.0.event("ready").await;
     let share = format!("share 80:{} --name news --key owner.key", ports[1]);
     let _owner = network.spawn(1, &share);
     let [wrong, right] = [
@@ -319,7 +338,7 @@ async fn clients_reach_only_permitted_replicas() {
     );
     let _guest = network.spawn(2, &format!("{share} {right}"));
     eventually("both permitted replicas are resolved", async || {
-        let line = "--socket 3/s resolve news --count 8";
+        let line = "--socket 0/s resolve news --count 8";
         let resolved = printed(&network.bench.run(line).await);
         let [stranger, owner, guest] = ports.map(|port| resolved.contains(&format!(":{port}")));
         assert!(!stranger, "{resolved}");
@@ -330,7 +349,7 @@ async fn clients_reach_only_permitted_replicas() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revocations_end_a_running_receiver_and_sender() {
-    let network = Network::start("nnn").await;
+    let network = Network::start(3).await;
     let tables = format!("{SEND}receive = \"owner\"");
     network.deploy("multicast", 1, &tables).await;
     let mut sender = network.spawn(1, "publish news --key owner.key");

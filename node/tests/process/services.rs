@@ -291,7 +291,7 @@ pub(crate) async fn echo() -> u16 {
 
 /// Sends about `bytes` from each of `clients` concurrent clients, and checks the echoes. Returns
 /// the elapsed time. `clients` must fit the listener's backlog.
-pub(crate) async fn echo_time(at: SocketAddr, clients: usize, bytes: usize) -> Duration {
+async fn echo_time(at: SocketAddr, clients: usize, bytes: usize) -> Duration {
     let begun = Instant::now();
     let client = move |index: usize| async move {
         let data = noise(bytes + index);

@@ -271,13 +271,23 @@ async fn reload_refuses_only_new_unknown_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn limit_of_0_warns_at_the_start_and_fails_a_reload() {
+async fn invalid_setting_fails_the_start_and_a_reload() {
     let bench = Bench::new();
-    configure(&bench, "limits.up = '0 Mbit/s'\nlimits.disk = '5 GiB'");
-    let node = start(&bench, "--log verbose").await;
-    node.logs("ignoring limits.up").await;
-    node.logs("ignoring log.filter").await;
-    assert_eq!(setting(&bench, "limits.up").await, "10 Mbit/s");
+    let run = format!("run --listen {TCP}");
+    configure(&bench, "limits.disk = '5 GiB'\nlimits.up = '0 Mbit/s'");
+    for line in ["config check", &run] {
+        let refusal = errors(&bench.fails(line, 1, "limits.up").await);
+        for words in ["opus.toml", "2", "minimum"] {
+            assert_has(&refusal, words);
+        }
+    }
+
+    configure(&bench, "limits.disk = '5 GiB'");
+    let refused = bench.run(&format!("{run} --log verbose")).await;
+    assert_ne!(code(&refused), 0);
+    assert_has(&errors(&refused), "verbose");
+
+    let _node = start(&bench, "").await;
     bench.json("--socket a/s reload").await;
     configure(&bench, "limits.disk = 0");
     bench

@@ -12,7 +12,7 @@ use self::{
     server::{WebServer, assert_echoes, echo, echo_of},
     verb::{start_forward, with_permit},
 };
-use crate::bench::{Bench, Release, Running, TCP, assert_reset, ends, noise, until};
+use crate::bench::{Bench, Running, assert_reset, ends, noise, until};
 
 mod bars;
 mod kept;
@@ -259,20 +259,4 @@ async fn wrong_name_fails_before_creating_a_key() {
     fails("--socket a/s share 1 --key k --name B_d", 2, "--name").await;
     let line = format!("--socket a/s share 1 --key k --name {foreign}");
     fails(&line, 1, "k").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases; only waits"]
-async fn released_node_fails_before_creating_a_key() {
-    let bench = Bench::new();
-    // Later releases have the features.
-    let flags = format!("--listen {TCP} --no-mdns");
-    let old = bench.unstarted_by(&Release::FIRST.node(), "old", &flags);
-    let _old = old.started().await;
-
-    for command in ["share 1 --key k", "forward web 0"] {
-        let line = format!("--socket old/s {command}");
-        bench.fails(&line, 1, "older version").await;
-        assert!(!bench.path("k").exists(), "{line}");
-    }
 }

@@ -1,8 +1,8 @@
-//! Names, the list of machines, `leave`, and expulsions beyond the charter.
+//! Names, the list of machines, `leave`, and many expulsions.
 
 use opus_apps::PeerName;
 use opus_core::NodeId;
-use opus_harness::{Release, errors, until};
+use opus_harness::{errors, until};
 use serde_json::{Value, json};
 
 use super::{becomes, invite, start};
@@ -171,39 +171,31 @@ async fn expel_names_the_members_that_it_locks_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases"]
-async fn released_member_learns_the_first_200_expulsions() {
-    let [server, laptop, old] = [Bench::new(), Bench::new(), Bench::new()];
+async fn members_learn_hundreds_of_expulsions() {
+    let [server, laptop, desk] = [Bench::new(), Bench::new(), Bench::new()];
     let _first = start(&server, "create", TCP).await;
     let stolen = admit(&server, &laptop, "--label laptop").await;
-    let (join, _) = invite(&server, "--label old").await;
-    let line = format!("{join} --socket n/s --data-dir n/data --listen {TCP}");
-    let released = Node::new(old.command_of(&Release::THIRD.node(), &line), old.path("n"))
-        .started()
-        .await;
-    becomes(&released, "member").await;
-    lists(&laptop, &released.id().await, "name", json!("old")).await;
-    lists(&laptop, &released.id().await, "online", json!(true)).await;
+    let member = admit(&server, &desk, "--label desk").await;
+    lists(&laptop, &member.id().await, "name", json!("desk")).await;
+    lists(&laptop, &member.id().await, "online", json!(true)).await;
 
     let many = (0..250).map(|index| PeerName(NodeId::from_index(index)).to_string());
     let line = format!(
         "--socket n/s expel {} laptop",
         many.collect::<Vec<_>>().join(" ")
     );
-    let output = server.run(&line).await;
-    assert!(output.status.success(), "{}", errors(&output));
-    assert_has(&errors(&output), "only the first 200");
+    server.text(&line).await;
 
     becomes(&stolen, "expelled").await;
-    for (home, count) in [(&server, 251), (&old, 200)] {
+    for home in [&server, &desk] {
         until("the expulsions", async || {
             home.json("--socket n/s members").await["expelled"]
                 .as_array()
                 .unwrap()
                 .len()
-                == count
+                == 251
         })
         .await;
     }
-    assert!(!released.log().contains("PEER_ABUSE"));
+    assert!(!member.log().contains("PEER_ABUSE"));
 }

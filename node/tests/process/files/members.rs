@@ -16,8 +16,8 @@ use tokio::{io::AsyncReadExt, time::sleep};
 use super::assert_whole;
 use crate::{
     bench::{
-        Bench, COMPLETE, Namespaces, Node, Process, Release, Running, TCP, assert_has, ends,
-        eventually, noise, poll_for, scaled, until,
+        Bench, COMPLETE, Namespaces, Node, Process, Running, assert_has, ends, eventually, noise,
+        poll_for, scaled, until,
     },
     system::{mount, unmount},
 };
@@ -350,47 +350,6 @@ async fn overlays_lists_partners_during_a_transfer() {
 
     receiver.assert_gets_the_rest(&bench).await;
     ends("publish", publishing).await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases"]
-async fn released_nodes_and_commands_send_and_receive_files() {
-    for release in Release::all() {
-        let (mut bench, [a, _b]) = network(["a", "b"], 20_000_000).await;
-        let bootstrap = a.address("/tcp/").await;
-        let flags = format!("--listen {TCP} --no-mdns --bootstrap {bootstrap}");
-        let old = bench.unstarted_by(&release.node(), "old", &flags);
-        let old = old.started().await;
-        a.knows(&old.id().await).await;
-
-        for (round, program) in [bench.program.clone(), release.node()]
-            .into_iter()
-            .enumerate()
-        {
-            bench.program = program;
-            send_to_all(&bench, &format!("new{round}"), "a", ["b", "old"]).await;
-            send_to_all(&bench, &format!("old{round}"), "old", ["a", "b"]).await;
-        }
-    }
-}
-
-/// Sends the file in the new application `app`.
-async fn send_to_all(bench: &Bench, app: &str, from: &str, to: [&str; 2]) {
-    let app = bench.deploy(from, app, "multicast", COMPLETE).await;
-    let receiving = to.map(|node| {
-        bench.start(&format!(
-            "--socket {node}/s subscribe {app} --out copy-{node}"
-        ))
-    });
-    let publish = format!("--socket {from}/s publish {app} --file sent --sinks 2");
-    let sent = bench.json(&publish).await;
-
-    let file = fs::read(bench.path("sent")).unwrap();
-    for (node, receiving) in to.into_iter().zip(receiving) {
-        assert_whole(&ends("subscribe", receiving).await.unwrap(), &sent);
-        let copy = fs::read(bench.path(&format!("copy-{node}"))).unwrap();
-        assert!(copy == file, "{app} from {from} to {node}");
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

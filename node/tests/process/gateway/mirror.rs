@@ -9,8 +9,8 @@ use tokio::{
 
 use crate::{
     bench::{
-        Bench, Node, Release, TCP, assert_has, ends, free_address, noise, scaled, send_from,
-        serves, until, visit,
+        Bench, Node, TCP, assert_has, ends, free_address, noise, scaled, send_from, serves, until,
+        visit,
     },
     disk::bytes_below,
 };
@@ -25,8 +25,7 @@ struct MirroredSite {
 }
 
 impl MirroredSite {
-    /// Starts the nodes. Those whose names are in `released` run `9f07bb16`.
-    async fn new(released: &str) -> Self {
+    async fn new() -> Self {
         let bench = Bench::new();
         bench.replace("www/index.html", "one");
         fs::write(bench.path("www/film"), noise(FILM_BYTES)).unwrap();
@@ -37,12 +36,7 @@ impl MirroredSite {
             if let Some(first) = nodes.first() {
                 flags = format!("{flags} --bootstrap {}", first.address("tcp").await);
             }
-            let node = if released.contains(name) {
-                bench.unstarted_by(&Release::THIRD.node(), name, &flags)
-            } else {
-                bench.unstarted(name, &flags)
-            };
-            nodes.push(node.started().await);
+            nodes.push(bench.node(name, &flags).await);
         }
         Self {
             nodes: nodes.try_into().unwrap(),
@@ -105,7 +99,7 @@ impl MirroredSite {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn gateway_fetches_ahead_and_serves_alone_after_a_crash() {
-    let mut site = MirroredSite::new("").await;
+    let mut site = MirroredSite::new().await;
     site.bench.text(DEPLOY).await;
     site.add("").await;
     until("the copy", async || site.is_stored()).await;
@@ -140,7 +134,7 @@ async fn retirement_and_a_ban_erase_the_copy() {
         "--socket a/s app retire site --key owner.key",
         "--socket g/s app ban site",
     ] {
-        let site = MirroredSite::new("").await;
+        let site = MirroredSite::new().await;
         site.bench.text(DEPLOY).await;
         site.add("").await;
         site.ends_with(command).await;
@@ -150,7 +144,7 @@ async fn retirement_and_a_ban_erase_the_copy() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; only waits"]
 async fn private_copy_is_not_offered_and_ends_with_its_permit() {
-    let site = MirroredSite::new("").await;
+    let site = MirroredSite::new().await;
     site.bench.text(&format!("{DEPLOY} --private")).await;
     let gateway = site.nodes[2].id().await;
     let permit = site
@@ -172,7 +166,7 @@ async fn private_copy_is_not_offered_and_ends_with_its_permit() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn hashed_files_outlast_one_update_and_pages_none() {
-    let site = MirroredSite::new("").await;
+    let site = MirroredSite::new().await;
     let files = ["app-1f3c9b2e.js", "old.html"].map(|name| format!("www/{name}"));
     for file in &files {
         site.bench.replace(file, file);
@@ -196,7 +190,7 @@ async fn hashed_files_outlast_one_update_and_pages_none() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_rules_leave_the_live_site_and_its_rules() {
-    let site = MirroredSite::new("").await;
+    let site = MirroredSite::new().await;
     site.bench
         .replace("www/_redirects", "\u{feff}/old/*\t/new/:splat\r\n");
     site.bench
@@ -218,7 +212,7 @@ async fn bad_rules_leave_the_live_site_and_its_rules() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn gateway_without_room_serves_from_the_holders_and_reports_it() {
-    let site = MirroredSite::new("").await;
+    let site = MirroredSite::new().await;
     site.bench.text("--socket g/s limit --disk 1MiB").await;
     site.bench.text(DEPLOY).await;
     site.add("").await;
@@ -233,39 +227,13 @@ async fn gateway_without_room_serves_from_the_holders_and_reports_it() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases"]
-async fn sites_work_with_released_nodes_in_each_role() {
-    for released in ["a", "b", "g", "ab", "ag", "bg"] {
-        let site = MirroredSite::new(released).await;
-        site.bench.text(DEPLOY).await;
-        site.add("").await;
-        site.assert_film().await;
-
-        site.bench.replace("www/_redirects", "/old /new");
-        site.update("two").await;
-        let is_applied = site.get("/old").await.contains("Location: /new");
-        assert_eq!(is_applied, !released.contains('g'), "{released}");
-        assert_has(&site.get("/_redirects").await, " 404 ");
-        if released == "g" {
-            site.bench.replace("www/index.html", "three");
-            site.bench.fails(DEPLOY, 0, "_redirects").await;
-        }
-        assert!(
-            site.nodes
-                .iter()
-                .all(|node| !node.log().contains("PEER_ABUSE"))
-        );
-    }
-}
-
 /// `--nocapture` shows the figures.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: writes 10 GB"]
 async fn large_site_deploys_in_linear_time_and_bounded_memory() {
     let mut times = Vec::new();
     for files in [12_500_u32, 50_000] {
-        let site = MirroredSite::new("").await;
+        let site = MirroredSite::new().await;
         for node in ["a", "b", "g"] {
             site.bench
                 .text(&format!("--socket {node}/s limit --disk 8GiB"))

@@ -1,6 +1,6 @@
 //! Connected nodes, and programs that use the socket protocol without the client's conveniences.
 
-use std::{collections::BTreeMap, path::Path};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use opus_core::NodeId;
@@ -12,7 +12,7 @@ use opus_ipc::{
     },
 };
 
-use crate::bench::{Bench, Node, PROGRAM, TCP, ends, eventually};
+use crate::bench::{Bench, Node, ends, eventually};
 
 /// Nodes that know each other, and one application.
 pub(crate) struct Network {
@@ -32,18 +32,15 @@ impl Network {
             bench,
         };
         for _ in 1..count {
-            network.add(Path::new(PROGRAM)).await;
+            network.add().await;
         }
         network
     }
 
-    /// Adds a node that runs `program`.
-    pub(crate) async fn add(&mut self, program: &Path) {
-        let first = self.nodes[0].address("/tcp/").await;
-        let flags = format!("--listen {TCP} --no-mdns --bootstrap {first}");
+    async fn add(&mut self) {
         let name = format!("n{}", self.nodes.len());
-        let node = self.bench.unstarted_by(program, &name, &flags);
-        self.nodes.push(node.started().await);
+        let node = self.bench.join(&name, &self.nodes[0], "").await;
+        self.nodes.push(node);
     }
 
     /// The node with the most children, apart from the root.

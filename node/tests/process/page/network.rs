@@ -15,7 +15,7 @@ use tokio::{
 use super::browser::{
     CONTRAST_MIN, URL, assert_fits, assert_quiet, enter_with_browser, unfold, updated,
 };
-use crate::bench::{Bench, Chromium, Node, Release, Running, TCP, ask, assert_has, until};
+use crate::bench::{Bench, Chromium, Node, Running, TCP, ask, assert_has, until};
 
 const SHOWN_PARENTS: &str = "Object.fromEntries([...document.querySelectorAll('.tree tbody tr')]
     .filter((row) => row.cells[1].textContent.includes(row.dataset.parent?.slice(8, 14) ?? 'none'))
@@ -130,48 +130,6 @@ async fn multicast_tree_equals_real_parents_around_a_crash() {
     shows_real_tree(&bench, &mut page, &[&root, &lost, &sink]).await;
     lost.kill().await;
     shows_real_tree(&bench, &mut page, &[&root, &sink]).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases"]
-async fn released_node_answers_pings_and_leaves_a_marked_gap() {
-    for release in Release::all() {
-        let bench = Bench::new();
-        let [root, leaf] = bench.nodes(["a", "b"], "").await;
-        let flags = format!(
-            "--listen {TCP} --no-mdns --bootstrap {}",
-            root.address("tcp").await
-        );
-        let old = bench
-            .unstarted_by(&release.node(), "old", &flags)
-            .started()
-            .await;
-        let _clients = grow(&bench, &[&root, &old, &leaf], &[0, 1]).await;
-        if matches!(release, Release::FIRST | Release::SECOND) {
-            draws(
-                &bench,
-                "a",
-                &["3 known nodes", "(older version, 1 more below)"],
-            )
-            .await;
-            draws(
-                &bench,
-                "b",
-                &["may be missing", "(no report)", "(older version)"],
-            )
-            .await;
-        } else {
-            until("the whole tree", async || {
-                let tree = bench.json("--socket b/s overlays film --tree").await;
-                tree["complete"] == true && tree["nodes"][2].is_object()
-            })
-            .await;
-        }
-        let reply = bench
-            .json(&format!("--socket a/s ping {}", old.id().await))
-            .await;
-        assert!(reply["rtt_ms"].as_f64() > Some(0.0), "{reply}");
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -12,7 +12,7 @@ use tokio::{
 
 use super::verb::start_forward;
 use crate::{
-    bench::{Bench, Node, Release, Running, TCP, assert_has, assert_reset, ends, until},
+    bench::{Bench, Node, Running, assert_has, assert_reset, ends, until},
     groups::fixture::Network,
     services::logged_address,
 };
@@ -47,34 +47,13 @@ async fn revoke(bench: &Bench, node: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases; only waits"]
-async fn turning_private_cuts_and_refuses_every_tunnel_version() {
-    turn_private(Release::all().collect()).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn turning_private_cuts_and_refuses_tunnels() {
-    turn_private(Vec::new()).await;
-}
-
-/// The clients use one node of this version, and one of each release.
-async fn turn_private(releases: Vec<Release>) {
     let bench = Bench::new();
-    let [a, b] = bench.nodes(["a", "b"], GATEWAY).await;
-    let first = a.address("/tcp/").await;
-    let flags = format!("--listen {TCP} --no-mdns --bootstrap {first} {GATEWAY}");
-    let mut strangers = vec![b];
-    for (release, name) in releases.into_iter().zip(["c", "d", "e"]) {
-        let node = bench.unstarted_by(&release.node(), name, &flags);
-        strangers.push(node.started().await);
-    }
+    let [_a, b] = bench.nodes(["a", "b"], GATEWAY).await;
     let (server, share) = server().await;
     let _public = Running::ready(&bench, "a", &format!("{share} --url http://db.test")).await;
-    let gates = join_all(strangers.iter().map(gate)).await;
-    let mut open = Vec::new();
-    for &at in &gates {
-        open.push(connect(at, &server).await.unwrap());
-    }
+    let at = gate(&b).await;
+    let (_client, served) = connect(at, &server).await.unwrap();
     let published = async || {
         let routes = bench.text("--socket b/s resolve db").await;
         ["127.0.0.1", "db.test"].map(|it| routes.contains(it))
@@ -82,18 +61,11 @@ async fn turn_private(releases: Vec<Release>) {
     assert_eq!(published().await, [true; 2]);
 
     drop(Running::ready(&bench, "a", &format!("{share} --private")).await);
-    for (_client, served) in open {
-        assert_reset(served).await;
-    }
-    let attempts = join_all(gates.iter().map(|&at| connect(at, &server))).await;
-    assert!(attempts.iter().all(Option::is_none));
+    assert_reset(served).await;
+    assert!(connect(at, &server).await.is_none());
     until("no address", async || published().await == [false; 2]).await;
     bench.fails("--socket b/s forward db 0", 4, "permit").await;
-    assert_has(&format!("{:?}", strangers[0].doctor().await), "--permit");
-    if strangers.len() == 4 {
-        let line = format!("--socket d/s {share}");
-        bench.fails(&line, 1, "older version").await;
-    }
+    assert_has(&format!("{:?}", b.doctor().await), "--permit");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -180,11 +152,9 @@ async fn public_spec_does_not_open_a_private_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases; only waits"]
-async fn revoked_replica_at_a_released_node_sends_no_messages() {
+async fn revoked_replica_sends_no_messages() {
     let tables = "[access]\nserve = 'owner'\nconnect = 'owner'";
-    let mut network = Network::start(1, "service", tables).await;
-    network.add(&Release::SECOND.node()).await;
+    let network = Network::start(2, "service", tables).await;
     let line = |verb, peer| format!("--socket n0/s app {verb} app {KEY} --node {peer}");
     let mut replicas = Vec::new();
     for (at, node) in network.nodes.iter().enumerate() {

@@ -5,9 +5,9 @@ use std::fs;
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
 
-use super::{AT_OWNER, HOSTING, host_flags, own, own_fails, own_json, table};
+use super::{HOSTING, host_flags, own, own_fails, own_json, table};
 use crate::{
-    bench::{Bench, Release, TCP, assert_has, code, ends, errors, free_address, send_from, until},
+    bench::{Bench, free_address, send_from, until},
     hosting::with_component,
 };
 
@@ -112,56 +112,4 @@ async fn component_takes_over_a_store_but_a_site_gets_none() {
     own_fails(&bench, &line, 2, "for components").await;
     own(&bench, site).await;
     own_fails(&bench, "state create site", 2, "static site").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs releases, opus-apphost; only waits"]
-async fn released_version_neither_hosts_nor_harms_a_store() {
-    let bench = with_component();
-    let released = Release::THIRD.node();
-    let flags = format!("--listen {TCP} --no-mdns {HOSTING}");
-    let old = bench.unstarted_by(&released, "old", &flags).started().await;
-    let _owner = bench.join("a", &old, "").await;
-    let host = bench.join("b", &old, HOSTING).await;
-
-    let line = format!("{DEPLOY} --state {}", host_flags(&[&old]).await);
-    own_fails(&bench, &line, 1, &old.id().await).await;
-    let hosts = host_flags(&[&host]).await;
-    own(&bench, &format!("{DEPLOY} --state {hosts}")).await;
-    own(&bench, "state set api k one").await;
-    let founded = table(&bench).await;
-
-    let _late = bench.join("c", &old, "").await;
-    until("the spec", async || {
-        code(&bench.run("--socket c/s state get api k").await) == 0
-    })
-    .await;
-
-    let line = format!("{AT_OWNER} {DEPLOY} --env by=release");
-    let by_release = async || {
-        let mut command = bench.command_of(&released, &line);
-        ends(&line, command.output()).await.unwrap()
-    };
-    // It would leave a public service without holders.
-    assert_has(&errors(&by_release().await), "[state]");
-    assert_eq!(table(&bench).await, founded);
-
-    own(&bench, &format!("{DEPLOY} --private")).await;
-    let update = by_release().await;
-    assert_eq!(code(&update), 0, "{}", errors(&update));
-    assert!(table(&bench).await.is_null());
-    assert_eq!(bench.text("--socket b/s state get api k").await, "one");
-
-    // A node that never saw the table asks the holders before it founds a store.
-    let _later = bench.join("d", &host, "").await;
-    until("the spec", async || {
-        code(&bench.run("--socket d/s app show api").await) == 0
-    })
-    .await;
-    let create = "--socket d/s state create api";
-    bench.fails(create, 1, "knows a store of this name").await;
-
-    own(&bench, &format!("{DEPLOY} --state")).await;
-    assert_eq!(table(&bench).await, founded);
-    assert_eq!(own(&bench, "state get api k").await, "one");
 }
