@@ -335,13 +335,10 @@ impl Admission {
         &self.listed
     }
 
-    /// Returns an expelled node that some members would admit, unless a new charter lists it.
+    /// Returns a node that only an earlier charter expels, so that some members would admit it.
     pub fn unlisted(&self) -> Option<NodeId> {
-        let mut unlisted = self.expelled().difference(&self.listed).copied().peekable();
-        unlisted.peek()?;
-
-        let needs_charter = self.listed.len() < REVOKED_MAX && self.has_released_members();
-        unlisted.find(|&node| needs_charter || !self.roster.has(node, ClaimKind::Expelled))
+        let mut unlisted = self.expelled().difference(&self.listed).copied();
+        unlisted.find(|&node| !self.has_expulsion(node))
     }
 
     pub const fn network(&self) -> &ClosedNetwork {

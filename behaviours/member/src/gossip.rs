@@ -99,7 +99,7 @@ impl RosterGossip {
         self.state.roll.is_complete(now)
     }
 
-    /// Returns whether all connected members that keep a roster have acknowledged this one.
+    /// Returns whether all connected members have acknowledged this roster.
     pub fn has_spread(&self) -> bool {
         let mut links = self.state.links.values();
         links.all(|link| link.has_sent(self.state.serial))
@@ -147,11 +147,11 @@ impl Machine for RosterGossip {
 
     fn handle_timeout(&mut self, now: Time) {
         while let Some(timer) = self.state.timers.pop_due(now) {
-            self.run(now, |state, admission, now_s| match timer {
+            self.run(now, |state, admission, _| match timer {
                 Timer::News => state.send_news(now, admission),
                 Timer::Roll => state.send_roll(admission),
                 Timer::Absences => admission.report_absent(state.roll.present()),
-                Timer::Links => state.review_links(now, admission, now_s),
+                Timer::Links => state.review_links(now, admission),
             });
         }
     }
@@ -282,15 +282,10 @@ impl GossipState {
         self.roll
             .join(now, call, members.map(|machine| machine.node).collect());
 
-        // Released nodes cannot answer, so their connection has to do.
         self.roll.add(self.me);
         for (&peer, link) in &mut self.links {
             link.roll_known = 0;
-            if link.keeps_roster() {
-                self.roll.expect(peer);
-            } else {
-                self.roll.add(peer);
-            }
+            self.roll.expect(peer);
         }
         self.timers.set(Timer::Absences, self.roll.absences_at());
     }
@@ -347,14 +342,10 @@ impl GossipState {
         }
     }
 
-    /// Repeats lost messages, and records the peers that have turned out to be released nodes.
-    fn review_links(&mut self, now: Time, admission: &mut Admission, now_s: u64) {
+    /// Repeats lost messages.
+    fn review_links(&mut self, now: Time, admission: &Admission) {
         for (&peer, link) in &mut self.links {
             if link.end_greeting(now) {
-                admission.record_certificate(peer);
-                if !link.keeps_roster() {
-                    on_compared(admission, now_s, self.me, peer);
-                }
                 let repeated = link.repeated_greeting(&admission.roster);
                 self.outputs.extend(repeated.map(|body| output(peer, body)));
             }

@@ -1,6 +1,6 @@
 //! Decides which nodes take part in a closed network.
 //!
-//! The *network key* signs one spec, the *charter*, which lists the expelled nodes. An *inviter*
+//! The *network key* signs one spec, the *charter*, which founds the network. An *inviter*
 //! has the charter's permit to serve. A member's *certificate* is that permit with the inviter's
 //! signature of the member's id. Certificates do not expire, so no clock and no absent node can
 //! stop a network. A new node gets its certificate in exchange for the [`Ticket`] of its code.
@@ -11,7 +11,7 @@
 //!
 //! All members also hold the *roster*: signed [`Statement`]s that name, renew and expel machines.
 //! It only grows, so any two copies merge. [`RosterGossip`] spreads it, and finds out on demand
-//! which machines are online. Released nodes know only the charter.
+//! which machines are online. A stored charter may list expelled nodes too, and they stay so.
 //!
 //! Source: `docs/security.md`, "Closed networks", and `docs/internals/roster.md`.
 

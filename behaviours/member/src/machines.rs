@@ -29,7 +29,7 @@ pub struct MachineRecord {
     pub name: Option<String>,
     /// Whether another current machine has that name, as after a partition.
     pub is_name_shared: bool,
-    /// `None` for a released node.
+    /// `None` until the node has stated its profile.
     pub description: Option<SelfDescription>,
     pub is_inviter: bool,
     /// The inviters of its certificates that are not expelled.
@@ -94,7 +94,7 @@ pub(crate) fn record(
         .max(time_of(ClaimKind::Profile));
 
     let description = description_of(roster, node);
-    let mut inviters = inviters_of(roster, node, description.is_some());
+    let mut inviters = inviters_of(roster, node);
     let is_inviter = inviters.contains(&node);
     inviters.retain(|inviter| !expelled.contains(inviter));
 
@@ -139,21 +139,17 @@ fn description_of(roster: &SignedRoster, node: NodeId) -> Option<SelfDescription
     Some(description.clone())
 }
 
-/// Released nodes do not `adopt_renewals`, so only a code gives them another certificate.
-fn inviters_of(roster: &SignedRoster, node: NodeId, adopts_renewals: bool) -> BTreeSet<NodeId> {
+fn inviters_of(roster: &SignedRoster, node: NodeId) -> BTreeSet<NodeId> {
     let mut inviters = BTreeSet::new();
     for statement in roster.about(node) {
         if let Claim::Inviter(_) = statement.claim {
             inviters.insert(node);
         } else if let Claim::Certificate(certificate) = &statement.claim {
             inviters.insert(certificate.permit().claim().node);
-        } else if let Claim::Invited { inviter, .. } = statement.claim {
-            // Certificates come first, so this can take one back.
-            if has_code(statement) {
-                inviters.insert(inviter);
-            } else if !adopts_renewals {
-                inviters.remove(&inviter);
-            }
+        } else if let Claim::Invited { inviter, .. } = statement.claim
+            && has_code(statement)
+        {
+            inviters.insert(inviter);
         }
     }
     inviters

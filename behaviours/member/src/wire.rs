@@ -1,4 +1,7 @@
 //! The messages of `/opus/member/1`.
+//!
+//! They are frozen, and may gain only optional fields. A closed network exchanges them before
+//! identify, which a node of another wire must reach to learn what to upgrade.
 
 use opus_apps::{Proof, SignedApp};
 use opus_core::Limits;
@@ -35,7 +38,7 @@ pub struct HelloReply {
     pub certificate: Option<Proof>,
     /// The sender's charter, if it is newer. Strangers do not get it.
     pub(crate) charter: Option<ByteBuf>,
-    /// The encoded statement that expels the receiver or its inviter. The charter may lack it.
+    /// The encoded statement that expels the receiver or its inviter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) expulsion: Option<ByteBuf>,
 }

@@ -1,19 +1,17 @@
-//! `expel`: signs a statement for each node, and a charter for released members.
+//! `expel`: signs a statement for each node.
 
 use std::{
     collections::BTreeSet,
     io::{self, IsTerminal},
-    time::Duration,
 };
 
-use opus_apps::{PeerName, REVOKED_MAX};
-use opus_config::wall_clock::since_1970;
+use opus_apps::PeerName;
 use opus_core::NodeId;
 use opus_ipc::{
     client::Client,
     message::{
         NodePeers,
-        machines::{MACHINES_FEATURE, MachineLine, NetworkAmend},
+        machines::{MachineLine, NetworkAmend},
         network::NetworkUpdate,
     },
 };
@@ -32,9 +30,6 @@ use super::{
     output::{Output, warn},
 };
 
-/// Time in which a charter from another member usually arrives.
-const SPREAD_TIME: Duration = Duration::from_millis(500);
-const MERGES_MAX: u32 = 10;
 /// Statements in one call, which then stays within the limits of a message.
 const STATEMENTS_PER_CALL: usize = 2_000;
 
@@ -146,7 +141,7 @@ fn locked_out<'a>(
     machines.iter().filter(is_locked_out).collect()
 }
 
-/// Scripts of earlier releases expel inviters without a flag, so only a terminal is asked.
+/// Only a terminal is asked, so that a script expels an inviter without a flag.
 fn announce(locked_out: &[&MachineLine], args: &ExpelArgs) -> Result<(), Failure> {
     if locked_out.is_empty() {
         return Ok(());
@@ -173,16 +168,10 @@ async fn apply(
     machines: &[MachineLine],
     loses_inviter: bool,
 ) -> Result<(), Failure> {
-    let has_roster = client.has_feature(MACHINES_FEATURE);
-    let limit = if has_roster {
-        EXPULSIONS_MAX
-    } else {
-        REVOKED_MAX
-    };
     let all = expelled(machines, targets);
-    if all.len() > limit {
+    if all.len() > EXPULSIONS_MAX {
         let failure = Failure::failed(format!(
-            "this node's network can expel at most {limit} nodes"
+            "this node's network can expel at most {EXPULSIONS_MAX} nodes"
         ));
         return Err(
             failure.help("start a new one: opus-node leave, and opus-node create --key NEW")
@@ -199,16 +188,12 @@ async fn apply(
     }
     let peers = client.call(&NodePeers {}).await?;
 
-    // Earlier releases have left expulsions without a statement.
+    // A stored charter may expel nodes that have no statement.
     let stated = machines.iter().filter(|machine| machine.in_roster);
     let stated: BTreeSet<_> = stated
         .flat_map(|machine| parse_node(&machine.peer))
         .collect();
-    let unstated: Vec<_> = all
-        .iter()
-        .filter(|node| has_roster && !stated.contains(node))
-        .collect();
-    let charter = sign_charter(client, key, targets).await?;
+    let unstated: Vec<_> = all.difference(&stated).collect();
     for nodes in unstated.chunks(STATEMENTS_PER_CALL) {
         let mut amend = NetworkAmend::default();
         for &&node in nodes {
@@ -216,14 +201,7 @@ async fn apply(
         }
         client.amend_network(&amend).await?;
     }
-    merge_conflicts(client, key).await?;
 
-    if targets.iter().any(|node| !charter.contains(node)) {
-        warn(&format!(
-            "members of older versions learn only the first {REVOKED_MAX} expulsions, \
-             and still admit the others; upgrade them"
-        ));
-    }
     if peers
         .iter()
         .flat_map(|peer| parse_node(&peer.peer))
@@ -234,60 +212,14 @@ async fn apply(
     Ok(())
 }
 
-/// The expelled nodes and `more`, without repeats. Those in the charter come first, and stay there.
-fn expelled(machines: &[MachineLine], more: &[NodeId]) -> Vec<NodeId> {
-    let mut earlier: Vec<_> = machines
+/// The expelled nodes and `more`.
+fn expelled(machines: &[MachineLine], more: &[NodeId]) -> BTreeSet<NodeId> {
+    machines
         .iter()
         .filter(|machine| machine.state == "expelled")
-        .collect();
-    earlier.sort_by_key(|machine| !machine.in_charter);
-    let earlier = earlier.iter().flat_map(|machine| parse_node(&machine.peer));
-
-    let mut seen = BTreeSet::new();
-    earlier
+        .flat_map(|machine| parse_node(&machine.peer))
         .chain(more.iter().copied())
-        .filter(|&node| seen.insert(node))
         .collect()
-}
-
-/// Gives the node a charter with as many expelled nodes as fit. Returns them.
-async fn sign_charter(
-    client: &Client,
-    key: &NetworkKey,
-    more: &[NodeId],
-) -> Result<BTreeSet<NodeId>, Failure> {
-    let view = client.network().await?;
-    let machines = machines_of(client, &view, false).await?.machines;
-    let listed: BTreeSet<_> = expelled(&machines, more)
-        .into_iter()
-        .take(REVOKED_MAX)
-        .collect();
-
-    // With the time as version, simultaneous charters do not share one.
-    let now_us = u64::try_from(since_1970().as_micros()).unwrap_or_default();
-    let version = now_us.max(view.version.saturating_add(1));
-    let update = NetworkUpdate {
-        charter: Some(
-            key.charter(version, listed.clone())
-                .expect("the list is within the limit"),
-        ),
-        ..NetworkUpdate::default()
-    };
-    client.update_network(&update).await?;
-    Ok(listed)
-}
-
-/// Signs again while the charter of a simultaneous `expel` displaces an expulsion.
-async fn merge_conflicts(client: &Client, key: &NetworkKey) -> Result<(), Failure> {
-    for _ in 0..MERGES_MAX {
-        tokio::time::sleep(SPREAD_TIME).await;
-        if client.network().await?.unlisted.is_none() {
-            return Ok(());
-        }
-        sign_charter(client, key, &[]).await?;
-    }
-    let message = "other expulsions keep conflicting with this one";
-    Err(Failure::failed(message).help("repeat the command"))
 }
 
 #[cfg(test)]
@@ -318,16 +250,14 @@ mod tests {
     }
 
     #[test]
-    fn charter_keeps_its_nodes_ahead_of_later_ones() {
-        let mut listed = machine(2, "expelled", &[]);
-        listed.in_charter = true;
+    fn counts_earlier_expulsions_and_each_target_once() {
         let machines = [
             machine(1, "expelled", &[]),
-            listed,
+            machine(2, "expelled", &[]),
             machine(3, "member", &[3]),
         ];
 
         let all = expelled(&machines, &[NodeId([4; 32]), NodeId([2; 32])]);
-        assert_eq!(all, [2, 1, 4].map(|number| NodeId([number; 32])));
+        assert_eq!(all, [1, 2, 4].map(|number| NodeId([number; 32])).into());
     }
 }

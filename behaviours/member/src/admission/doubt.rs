@@ -50,7 +50,7 @@ impl Admission {
             return;
         }
 
-        // Released members do not state which code they have used.
+        // A certificate without its statement does not show which code was used.
         let has_unknown_guest = !doubt.codes.is_empty()
             && self
                 .roster

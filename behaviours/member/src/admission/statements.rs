@@ -126,16 +126,6 @@ impl Admission {
         (has_shown || self.machine(peer).is_inviter) && !self.expelled().contains(&peer)
     }
 
-    /// Returns whether a member may run a release that knows only the charter.
-    pub fn has_released_members(&self) -> bool {
-        self.machines().iter().any(|machine| {
-            machine.node != self.me
-                && machine.state == MachineState::Member
-                && machine.description.is_none()
-                && !machine.is_forgotten
-        })
-    }
-
     /// Returns whether a statement expels `node`, and not only a charter.
     pub fn has_expulsion(&self, node: NodeId) -> bool {
         self.roster.has(node, ClaimKind::Expelled)
@@ -152,7 +142,7 @@ impl Admission {
     }
 
     /// Adds the certificate of this node or of a peer, unless its inviter has announced it.
-    /// Released inviters announce nothing.
+    /// A stored certificate may have no statement.
     pub(crate) fn record_certificate(&mut self, node: NodeId) {
         let certificate = if node == self.me {
             self.stored.certificate.clone()

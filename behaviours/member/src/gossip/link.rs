@@ -7,7 +7,7 @@ use opus_core::{Bucket, NodeId, Time};
 use super::wire::{Body, PAGE_MAX};
 use crate::roster::{SignedRoster, bucket_of};
 
-/// A peer that has sent nothing after this time runs an earlier release, or a message was lost.
+/// If the rosters are not compared after this time, a message was lost.
 pub(super) const GREETING_TIME: Duration = Duration::from_secs(5);
 /// A page is sent again after this time without its acknowledgement.
 pub(super) const ACK_TIME: Duration = Duration::from_secs(10);
@@ -22,7 +22,6 @@ pub(super) struct RosterLink {
     greeted_serial: u64,
     /// `None` after [`GREETING_TIME`].
     greeting_ends: Option<Time>,
-    has_spoken: bool,
     /// `None` until the rosters are compared.
     transfer: Option<PageTransfer>,
     pages: Bucket,
@@ -60,7 +59,6 @@ impl RosterLink {
             greeted_digest: roster.digest(),
             greeted_serial: roster.serial(),
             greeting_ends: Some(now + GREETING_TIME),
-            has_spoken: false,
             transfer: None,
             pages: Bucket::new(PAGES_PER_S, PAGES_BURST),
             messages: Bucket::new(4 * PAGES_PER_S, 8 * PAGES_BURST),
@@ -70,7 +68,6 @@ impl RosterLink {
 
     /// Counts a message. Returns whether it is within the rate limit.
     pub(super) fn on_message(&mut self, now: Time) -> bool {
-        self.has_spoken = true;
         self.messages.take(now)
     }
 
@@ -193,11 +190,6 @@ impl RosterLink {
         self.transfer.is_none().then(|| summary(roster, true))
     }
 
-    /// Whether the peer speaks this protocol.
-    pub(super) const fn keeps_roster(&self) -> bool {
-        self.has_spoken
-    }
-
     /// Whether a page may be due for a roster with this `serial`.
     pub(super) fn has_news(&self, serial: u64) -> bool {
         let is_idle = self
@@ -206,11 +198,10 @@ impl RosterLink {
         is_idle && !self.has_sent(serial)
     }
 
-    /// Whether the peer has acknowledged a roster with this `serial`, or keeps none.
+    /// Whether the peer has acknowledged a roster with this `serial`.
     pub(super) fn has_sent(&self, serial: u64) -> bool {
-        self.transfer.map_or(!self.has_spoken, |transfer| {
-            transfer.backlog.is_none() && transfer.acknowledged >= serial
-        })
+        self.transfer
+            .is_some_and(|transfer| transfer.backlog.is_none() && transfer.acknowledged >= serial)
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {

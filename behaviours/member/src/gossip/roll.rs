@@ -151,7 +151,7 @@ impl RollCall {
     }
 
     pub(super) fn has_news_for(&self, link: &RosterLink) -> bool {
-        self.joined.is_some() && link.keeps_roster() && link.roll_known < self.present.len()
+        self.joined.is_some() && link.roll_known < self.present.len()
     }
 
     /// When the nodes state their last contact with missing ones: in time for the caller.

@@ -264,6 +264,19 @@ fn lost_pages_and_acknowledgements_are_repeated() {
 }
 
 #[test]
+fn silent_peer_ends_no_doubt_and_answers_no_roll_call() {
+    let mut net = TestNet::new(2);
+    net.with(SERVER, |server| server.doubt(0));
+    net.members[1].is_silent = true;
+    net.connect(SERVER, 1);
+    net.run_for(20 * SECOND);
+
+    assert!(net.with(SERVER, |server| server.is_in_doubt(20)));
+    assert!(!net.members[SERVER].gossip.has_spread());
+    assert_eq!(net.call(&[SERVER]), [[1]]);
+}
+
+#[test]
 fn roll_call_finds_silent_and_cut_off_members() {
     let mut net = TestNet::linked(7, |member| (member - 1) / 2);
     net.connect(3, 4);

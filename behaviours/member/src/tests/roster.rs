@@ -180,16 +180,17 @@ fn expulsions_merge_and_exceed_the_charter() {
 }
 
 #[test]
-fn released_member_needs_the_charter_and_a_code() {
+fn member_without_a_profile_is_confirmed_like_any_other() {
     let (mut old, mut new) = (inviter(1), inviter(2));
-    let mut released = member(3, &mut old);
-    assert!(connects(0, &mut released, &mut new));
+    let mut laptop = member(3, &mut old);
+    assert!(connects(0, &mut laptop, &mut new));
     new.1.record_certificate(id(3));
 
-    state_expulsion(&mut new, 9);
-    assert_eq!(new.1.unlisted(), Some(id(9)));
     new.1.confirm(0, &[id(3)]).unwrap();
-    assert_eq!(new.1.machine(id(3)).inviters, [id(1)].into());
+    assert_eq!(new.1.machine(id(3)).inviters, [id(1), id(2)].into());
+    state_expulsion(&mut new, 1);
+    assert_eq!(new.1.unlisted(), None);
+    assert!(connects(0, &mut laptop, &mut new));
 }
 
 #[test]
@@ -260,12 +261,12 @@ fn restored_inviter_opens_only_unused_codes() {
 }
 
 #[test]
-fn released_guest_ends_all_codes_of_a_restored_inviter() {
+fn unannounced_guest_ends_all_codes_of_a_restored_inviter() {
     let mut host = inviter(1);
     let used = invite(&mut host, 2, 1).unwrap();
     let mut restored = backup(&host);
-    let mut released = node(2, Some(used));
-    assert!(connects(0, &mut released, &mut host) && connects(2, &mut released, &mut restored));
+    let mut guest = node(2, Some(used));
+    assert!(connects(0, &mut guest, &mut host) && connects(2, &mut guest, &mut restored));
 
     restored.1.record_certificate(id(2));
     restored.1.on_compared(1, id(2));

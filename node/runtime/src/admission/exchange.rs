@@ -23,6 +23,7 @@ use tokio::time::timeout;
 use super::{gatekeeper::Gatekeeper, muxer::MemberMuxer};
 
 /// A proposal of multistream-select, which other nodes decline like any unknown protocol.
+/// It is frozen like the messages, so it has no number of the wire.
 const PREAMBLE: [u8; 36] = *b"\x13/multistream/1.0.0\n\x0f/opus/member/1\n";
 
 /// Longest exchange; as long as the handshake before it.

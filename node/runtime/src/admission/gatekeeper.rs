@@ -17,7 +17,7 @@ use tokio::{sync::watch, task::spawn_blocking, time::Instant};
 
 /// Each network has its own files, so that joining another one loses no certificate or guests.
 pub const FILE_PREFIX: &str = "member-";
-/// The file with the statements, which released nodes ignore.
+/// The file with the statements.
 pub const ROSTER_PREFIX: &str = "roster-";
 /// The statements of others are stored at most this often. Members resend what a crash loses.
 const ROSTER_INTERVAL: Duration = Duration::from_secs(10);
