@@ -50,5 +50,5 @@ pub use crate::{
     room::{CopyRoom, RoomShortage},
     standby::{Standby, StandbyFacts, StandbyStop},
     transfer::WINDOW_BYTES_MAX,
-    wire::{Holder, HolderDuty, HolderRoster, HolderState, Message, PART_BYTES, SiteState},
+    wire::{Holder, HolderDuty, HolderRoster, HolderState, Message, PART_BYTES},
 };

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Digest;
 
-/// Size of each part except the last, in bytes. Version 1 uses the same.
+/// Size of each part except the last, in bytes. The protocol `module` uses the same.
 pub const PART_BYTES: usize = 16 << 10;
 
 /// Maximum number of nodes in a roster.
@@ -72,7 +72,7 @@ pub struct Holder {
     pub bytes: u64,
     /// The state of its copy and its replica.
     pub state: HolderState,
-    /// Present in the reports about a site, unless a user waits. Released nodes ignore it.
+    /// Present in the reports about a site, unless a user waits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) standing: Option<Standing>,
 }
@@ -122,20 +122,6 @@ pub struct HolderState {
     pub errors: u64,
     /// Number of the next line of its output.
     pub lines: u64,
-    /// For a site. Released nodes omit it and drop it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub site: Option<SiteState>,
-}
-
-/// The facts by which the owner's node knows whether all visitors get a site's rules.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SiteState {
-    /// Whether the current release has `_redirects` or `_headers`.
-    #[serde(rename = "r")]
-    pub has_rules: bool,
-    /// Whether a gateway that ignores them has recently used this holder.
-    #[serde(rename = "g")]
-    pub has_old_gateway: bool,
 }
 
 impl Holder {
@@ -182,5 +168,80 @@ impl Wire for Message {
             }
             Subject::Transfer(..) | Subject::Logs(_) | Subject::Lines(..) => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use opus_core::{Hint, NodeId, testing::Golden};
+
+    use super::*;
+
+    fn holder() -> Holder {
+        Holder {
+            contact: Contact {
+                id: NodeId([1; 32]),
+                hint: Hint([2, 3].into()),
+            },
+            duty: HolderDuty::Copy,
+            manifest: Digest([4; 32]),
+            bytes: 5,
+            state: HolderState {
+                is_whole: true,
+                serving: Some(Digest([6; 32])),
+                problem: Some("no room".to_owned()),
+                is_running: false,
+                rate: 7,
+                latency_us: 8,
+                requests: 9,
+                errors: 10,
+                lines: 11,
+            },
+            standing: Some(Standing {
+                intervals: 12,
+                edition: Some(13),
+            }),
+        }
+    }
+
+    #[test]
+    fn messages_keep_their_golden_bytes() {
+        let roster = HolderRoster {
+            holders: vec![holder()],
+            is_settled: true,
+            edition: Some(14),
+        };
+        let plain = Holder {
+            state: HolderState::default(),
+            standing: None,
+            ..holder()
+        };
+
+        Golden::new("fetch")
+            .value("Message", &Message(OverlayId(1), Subject::Logs(2)))
+            .variants(&[
+                Subject::Report(holder().into()),
+                Subject::Report(plain.into()),
+                Subject::Roster(true, roster),
+                Subject::Roster(false, HolderRoster::default()),
+                Subject::Transfer(Digest([4; 32]), TransferStep::Ask),
+                Subject::Logs(1),
+                Subject::Lines(1, 2, vec!["line".to_owned()]),
+            ])
+            .variants(&[
+                TransferStep::Ask,
+                TransferStep::Offers(vec![0b101].into()),
+                TransferStep::Get(1),
+                TransferStep::Part(1, PART_BYTES, "part".into()),
+                TransferStep::Lacks(1),
+            ])
+            .variants(&[
+                HolderDuty::Origin,
+                HolderDuty::Copy,
+                HolderDuty::Lease,
+                HolderDuty::Spare,
+                HolderDuty::Watcher,
+            ])
+            .check();
     }
 }

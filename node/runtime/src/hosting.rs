@@ -94,8 +94,6 @@ pub(crate) struct RunState {
     pub(crate) report: Option<(Time, ContentReport)>,
     /// The counters of all processes so far.
     pub(crate) totals: ContentReport,
-    /// When a released gateway last had a visitor of this site.
-    pub(crate) old_gateway_at: Option<Time>,
     /// The node's connections to the replica.
     connections: Places,
 }
@@ -126,12 +124,6 @@ impl Hosting {
     /// Changes whenever the spec of a mirrored site does.
     pub const fn mirrored_specs(&self) -> &watch::Sender<()> {
         &self.mirrored_specs
-    }
-
-    fn on_old_gateway(&self, now: Time, app: OverlayId) {
-        if let Some(run) = self.state().runs.get_mut(&app) {
-            run.old_gateway_at = Some(now);
-        }
     }
 
     /// Records whether a release can be served. After a failure, the previous one stays in service.

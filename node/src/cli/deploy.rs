@@ -16,7 +16,7 @@ use opus_apps::{
 use opus_content::{Package, PackageOptions, UploadError, set_release, upload};
 use opus_ipc::{
     client::Client,
-    message::{CONTENT_FEATURE, ContentLine, ContentPut},
+    message::{ContentLine, ContentPut},
 };
 
 use self::{allow::AllowedServer, earlier::EarlierState, holders::permit_holders};
@@ -27,7 +27,6 @@ use super::{
     exit::{Exit, Failure},
     output::{Output, note, warn},
     owner::{OwnedApp, Owner, succeed_retired},
-    share::lookup::require_feature,
     state::{StoreChange, StoreOptions, StoreWishes, recover_table},
     versions::catch_up,
 };
@@ -106,7 +105,6 @@ pub(super) async fn deploy(
     let allow = allow::list_of(&args.allow)?;
     let package = args.package()?;
     let client = connect(global).await?;
-    require_feature(&client, CONTENT_FEATURE)?;
     let hosts = super::identify::find_grantees(&client, &args.host).await?;
     let owner = match package {
         Some(_) => Owner::open(args.key.as_deref())?,
@@ -154,7 +152,6 @@ pub(super) async fn deploy(
     let lines = spread.wait(&mut app).await?;
     deployment.undo_if_unserved(&mut app, &lines).await?;
     deployment.complete_store(&mut app).await?;
-    warnings::of_ignored_rules(&client, &app.app).await;
     warnings::of_ignored_copies(&app.spec, args.copies);
     report::conclude(&spread, &app, &lines, output)
 }

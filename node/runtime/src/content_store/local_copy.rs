@@ -6,14 +6,11 @@ use std::{collections::BTreeSet, fs, io, path::PathBuf, time::Duration};
 
 use bytes::Bytes;
 use opus_apps::{ContentKind, Precedence, Release};
-use opus_content::{
-    PieceDir,
-    rules::{HEADERS_PATH, REDIRECTS_PATH},
-};
+use opus_content::PieceDir;
 use opus_core::Time;
 use opus_fetch::{
     CopyFacts, CopyProgress, CopyRoom, Digest, DiskCommand, HolderDuty, HolderState, ReleaseChoice,
-    RoomShortage, SiteState, manifest::Piece,
+    RoomShortage, manifest::Piece,
 };
 
 use super::{
@@ -30,9 +27,6 @@ use crate::{
 
 /// A complete copy waits this long for a spec that the disk has lost.
 const ORPHAN_TIME: Duration = Duration::from_secs(7 * 86_400);
-
-/// Time after its last visitor for which a released gateway is reported.
-const OLD_GATEWAY_TIME: Duration = Duration::from_secs(86_400);
 
 /// An empty file that marks a copy as uploaded by a local user.
 const UPLOADED_FILE: &str = "uploaded";
@@ -52,7 +46,6 @@ pub(super) struct LocalCopy {
     upload: PendingUpload,
     watched_until: Time,
     load: LoadSamples,
-    has_rules: bool,
     mirror: Option<MirroredReleases>,
 }
 
@@ -64,7 +57,6 @@ impl LocalCopy {
         Self {
             is_uploaded: dir.path().join(UPLOADED_FILE).exists(),
             room: CopyRoom::new(dir.measure()),
-            has_rules: false,
             mirror: MirroredReleases::of_last_run(now, &dir),
             durable,
             dir,
@@ -267,12 +259,6 @@ impl LocalCopy {
             self.room.used_bytes() > 0 && (self.mirror.is_none() || self.is_held());
         app.terms.is_watched = now < self.watched_until;
         app.terms.state = self.state(now, run);
-        app.terms.state.site = app.terms.is_site.then_some(SiteState {
-            has_rules: self.has_rules,
-            has_old_gateway: run
-                .old_gateway_at
-                .is_some_and(|at| now - at < OLD_GATEWAY_TIME),
-        });
         let current = app.content.current;
         if !facts.is_needed()
             && let Some(shortage) = self.room.shortage_of_spare(current.bytes, *room)
@@ -393,9 +379,6 @@ impl LocalCopy {
             if manifest.files().iter().map(|it| it.bytes).sum::<u64>() != release.bytes {
                 return Err("the manifest does not match the spec".to_owned());
             }
-            self.has_rules = [REDIRECTS_PATH, HEADERS_PATH]
-                .iter()
-                .any(|path| manifest.file(path).is_some());
             self.sweep(now, app, run);
             if release.kind == ContentKind::Wasm
                 && app.must_attach

@@ -3,7 +3,7 @@
 use std::{convert::Infallible, fs::File, io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use hyper::{Request, Response, StatusCode, header::HOST, http::request::Parts};
+use hyper::{Request, Response, StatusCode, http::request::Parts};
 use opus_core::OverlayId;
 use opus_fetch::Digest;
 use opus_ipc::message::ContentReport;
@@ -20,8 +20,6 @@ use crate::Handle;
 const CONNECTIONS_MAX: usize = 1_024;
 /// A gateway has other holders to ask, so it waits only this long for a piece to arrive here.
 const PIECE_PATIENCE: Duration = Duration::from_secs(1);
-/// The `Host` in the requests of released gateways.
-const OLD_GATEWAY: &str = "gateway";
 
 /// Serves one site. It keeps nothing in memory while it is idle.
 #[derive(Debug)]
@@ -97,15 +95,6 @@ impl HeldRelease {
 
         // A gateway only reports its visits, and reads the release from the reply.
         if request.headers.contains_key(VISITS_HEADER) {
-            if request
-                .headers
-                .get(HOST)
-                .is_some_and(|host| host == OLD_GATEWAY)
-            {
-                self.handle
-                    .hosting()
-                    .on_old_gateway(self.handle.clock().now(), self.app);
-            }
             return Ok(Response::default());
         }
 

@@ -168,46 +168,6 @@ pub(super) fn check(core: &mut Core) -> Option<Check> {
         })
 }
 
-/// Fails for each site that was deployed here with rules, and that an older node serves.
-pub(super) fn check_rules(core: &mut Core) -> Vec<Check> {
-    let own: Vec<_> = core.content().machine().own_reports().collect();
-    let with_rules = own.into_iter().filter(|(_, own)| {
-        own.duty == HolderDuty::Origin && own.state.site.is_some_and(|site| site.has_rules)
-    });
-
-    with_rules
-        .filter_map(|(app, _)| {
-            let (_, roster) = core.content().machine().holding(app)?.roster()?.clone();
-            let states: Vec<_> = roster
-                .holders
-                .iter()
-                .filter(|holder| holder.duty < HolderDuty::Spare)
-                .map(|holder| holder.state.site)
-                .collect();
-            let (who, ok) = if states.iter().flatten().any(|site| site.has_old_gateway) {
-                ("a gateway is too old for rules, and ignores", false)
-            } else if states.contains(&None) {
-                (
-                    "a holder is too old for rules; like an old gateway, it ignores",
-                    true,
-                )
-            } else {
-                return None;
-            };
-
-            let cause = format!("{}: {who} _redirects and _headers", core.name_of(app));
-            Some(Check {
-                ok,
-                ..bad(
-                    "rules",
-                    cause,
-                    "upgrade the gateways and holders of this site".to_owned(),
-                )
-            })
-        })
-        .collect()
-}
-
 fn local_lines(core: &mut Core) -> Vec<ContentLine> {
     let mut own: Vec<_> = core.content().machine().own_reports().collect();
     own.retain(|(_, it)| it.duty < HolderDuty::Spare || it.state.problem.is_some());

@@ -3,7 +3,7 @@
 use opus_apps::{AppRef, Spec};
 use opus_ipc::{
     client::{CallError, Client},
-    message::{AppList, NodeDoctor},
+    message::AppList,
 };
 
 use crate::cli::output::warn;
@@ -47,17 +47,5 @@ pub(super) fn of_ignored_copies(spec: &Spec, wanted: Option<u8>) {
     let copies = spec.content.as_ref().map(|content| content.copies);
     if spec.state.is_some() && wanted.is_some() && wanted != copies {
         warn("--copies has no effect, since exactly the hosts of the store hold the component");
-    }
-}
-
-/// Warns if older nodes ignore the rules of `app`.
-pub(super) async fn of_ignored_rules(client: &Client, app: &str) {
-    for check in client.call(&NodeDoctor {}).await.unwrap_or_default() {
-        if let Some((cause, fix)) = check.cause.zip(check.fix)
-            && check.name == "rules"
-            && cause.starts_with(app)
-        {
-            warn(&format!("{cause}; {fix}"));
-        }
     }
 }
