@@ -21,7 +21,7 @@ impl Hint {
         Self(router.mark().into())
     }
 
-    /// The router in front of the node. `None` for public nodes, and for all of earlier releases.
+    /// The router in front of the node. `None` for public nodes.
     pub fn router(&self) -> Option<HomeRouter> {
         [HomeRouter::KeepsPorts, HomeRouter::ChangesPorts]
             .into_iter()
@@ -40,7 +40,7 @@ pub enum HomeRouter {
 }
 
 impl HomeRouter {
-    /// Earlier releases read these bytes as a malformed address of one byte, which they skip.
+    /// These bytes read as a malformed address of one byte, so no list of addresses begins so.
     const fn mark(self) -> [u8; 2] {
         match self {
             Self::KeepsPorts => [1, 0xfe],

@@ -35,8 +35,8 @@ pub struct StoreApp {
 impl StoreApp {
     /// The application once `spec` has arrived. `None`: it has no store, or `spec` is outdated.
     ///
-    /// Released tools drop the table, so a spec without one keeps that of `earlier`. So does an
-    /// update that was signed without knowledge of a restore.
+    /// A signed spec may lack the table. It then keeps that of `earlier`, and so does an update
+    /// that was signed without knowledge of a restore.
     pub fn after(earlier: Option<&Self>, owner: [u8; 32], mut spec: Spec) -> Option<Self> {
         if earlier.is_some_and(|earlier| earlier.spec.version > spec.version) {
             return None;
