@@ -11,7 +11,11 @@ use serde::{
     de::{self, DeserializeOwned, Visitor},
 };
 
-use crate::{Limits, codec, wire};
+use crate::{
+    Limits, codec,
+    pack::{self, Pack},
+    wire,
+};
 
 /// The samples of one protocol. [`Golden::check`] compares them with the stored file.
 #[derive(Debug)]
@@ -64,9 +68,35 @@ impl Golden {
             let key = bytes.strip_prefix(&[0xa1]).unwrap_or(&bytes);
             missing.retain(|variant| !key.starts_with(&codec::encode(variant)));
 
-            let debug = format!("{sample:?}");
-            let variant = debug.split(['(', ' ']).next().unwrap_or_default();
-            self = self.value(&format!("{name}::{variant}"), sample);
+            self = self.value(&label(name, sample), sample);
+        }
+        assert!(missing.is_empty(), "{name} has no sample of {missing:?}");
+
+        self
+    }
+
+    /// Like [`Self::variants`], for a packed enum, whose first byte is its kind.
+    pub fn kinds<T: Pack + Debug>(mut self, samples: &[T]) -> Self {
+        let path = std::any::type_name::<T>();
+        let name = path.rsplit("::").next().unwrap_or(path);
+
+        // A known kind alone decodes, or is truncated. No enum uses the last one.
+        let error_of = |kind: u8| pack::from_bytes::<T>(&[kind]).err();
+        let mut missing: BTreeSet<u8> = (0..u8::MAX)
+            .filter(|&kind| error_of(kind) != error_of(u8::MAX))
+            .collect();
+
+        for sample in samples {
+            let bytes = pack::to_bytes(sample);
+            let decoded: T = pack::from_bytes(&bytes).expect("a sample decodes");
+            assert_eq!(
+                pack::to_bytes(&decoded),
+                bytes,
+                "{sample:?} changes when read"
+            );
+
+            missing.remove(&bytes[0]);
+            self = self.bytes(&label(name, sample), &bytes);
         }
         assert!(missing.is_empty(), "{name} has no sample of {missing:?}");
 
@@ -96,6 +126,13 @@ impl Golden {
             );
         }
     }
+}
+
+/// Returns `Enum::Variant`.
+fn label(name: &str, sample: &impl Debug) -> String {
+    let debug = format!("{sample:?}");
+    let variant = debug.split(['(', ' ']).next().unwrap_or_default();
+    format!("{name}::{variant}")
 }
 
 /// Asks a type for its variants, which serde passes only to a deserializer.
@@ -153,6 +190,20 @@ mod tests {
         Hello { count: u8 },
         #[serde(rename = "hb")]
         Bye,
+    }
+
+    #[derive(Debug)]
+    enum Step {
+        Forward(u8),
+        Halt,
+    }
+
+    crate::packed_enum!(Step, "unknown step" { 0 => Forward(length), 3 => Halt });
+
+    #[test]
+    #[should_panic(expected = "Step has no sample of {0}")]
+    fn kind_without_a_sample_fails() {
+        drop(Golden::new("none").kinds(&[Step::Halt]));
     }
 
     #[test]
