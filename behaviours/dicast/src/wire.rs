@@ -10,6 +10,8 @@
 
 mod audit;
 mod check;
+#[cfg(test)]
+mod golden;
 mod heartbeat;
 mod values;
 mod view_sync;

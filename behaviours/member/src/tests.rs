@@ -1,5 +1,6 @@
 //! Each rule of admission, between two nodes.
 
+mod golden;
 mod roster;
 
 use opus_apps::{Proof, owner_of};

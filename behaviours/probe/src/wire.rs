@@ -132,8 +132,10 @@ impl Wire for Message {
 #[cfg(test)]
 mod tests {
     use opus_core::{
+        NodeId, Time,
         codec::{decode_wire, encode},
         datagram,
+        testing::Golden,
     };
     use opus_model::coordinate::DIMENSIONS;
     use proptest::prelude::*;
@@ -225,5 +227,44 @@ mod tests {
         let long = vec![0; 129];
         let refused = decode_wire::<Message>(&long).unwrap_err();
         assert!(matches!(refused, Malformed::TooLarge { bytes: 129, .. }));
+    }
+
+    #[test]
+    fn messages_keep_their_golden_bytes() {
+        let (nonce, rtt_us) = (0x0102_0304_0506_0708, 25_000);
+        let coordinate = Position([-3, 70_000, 5], 900, 40);
+        let datagram_ping = Message::DatagramPing {
+            nonce,
+            coordinate,
+            rtt_us,
+        };
+
+        let mut sealer = datagram::Sealer::<u16>::new(NodeId([1; 32]));
+        let body = encode(&datagram_ping);
+        let datagram = sealer.seal(Time::ZERO, NodeId([2; 32]), &body, |_| Some([3; 32]));
+
+        Golden::new("probe")
+            .variants(&[
+                Message::Ping {
+                    nonce,
+                    coordinate,
+                    rtt_us,
+                },
+                Message::Pong { nonce, coordinate },
+                datagram_ping,
+                Message::DatagramPong { nonce, coordinate },
+                Message::LinkProbe {
+                    number: 1,
+                    sent_us: 2,
+                    slack_us: 3,
+                },
+                Message::LinkProbeReply {
+                    newest: 1,
+                    in_time: 2,
+                    sent_us: 3,
+                },
+            ])
+            .bytes("sealed-datagram", &datagram.unwrap())
+            .check();
     }
 }

@@ -23,6 +23,9 @@ use crate::{
     storage::{Row, Summary},
 };
 
+#[cfg(test)]
+mod golden;
+
 /// Maximum size of a message: the largest call, with the names of its buckets.
 pub const MESSAGE_BYTES_MAX: usize = 640 << 10;
 

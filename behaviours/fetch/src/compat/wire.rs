@@ -52,3 +52,23 @@ impl Wire for Message {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use opus_core::testing::Golden;
+
+    use super::*;
+
+    #[test]
+    fn messages_keep_their_golden_bytes() {
+        let digest = Digest([1; 32]);
+        Golden::new("module")
+            .variants(&[
+                Message::Who(digest),
+                Message::Has(digest, 70_000),
+                Message::Get(digest, 2),
+                Message::Part(digest, 2, "part".into()),
+            ])
+            .check();
+    }
+}

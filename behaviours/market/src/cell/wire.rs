@@ -14,6 +14,8 @@ use crate::{
 };
 
 mod filter;
+#[cfg(test)]
+mod golden;
 mod sums;
 
 pub(super) use self::sums::CertificateSums;

@@ -433,4 +433,6 @@ pub(crate) fn worthwhile(
 }
 
 #[cfg(test)]
+mod golden;
+#[cfg(test)]
 mod tests;

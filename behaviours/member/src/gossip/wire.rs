@@ -60,3 +60,41 @@ impl Wire for RosterMessage {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use opus_core::{NodeId, testing::Golden};
+
+    use super::*;
+    use crate::{NetworkKey, statement::Claim};
+
+    #[test]
+    fn messages_keep_their_golden_bytes() {
+        let node = NodeId([1; 32]);
+        let statements = vec![
+            NetworkKey::new("main", [2; 32]).expulsion(node),
+            Statement::unsigned(node, Claim::Seen(3)),
+        ];
+
+        Golden::new("roster")
+            .value("RosterMessage", &RosterMessage(Body::Ack))
+            .variants(&[
+                Body::Digest(1),
+                Body::Summary {
+                    buckets: (0..).take(BUCKETS).collect(),
+                    wants_reply: true,
+                },
+                Body::Page {
+                    statements,
+                    is_last: true,
+                },
+                Body::Ack,
+                Body::Roll(Roll {
+                    call: CallId(1, 2),
+                    list: 3,
+                    present: vec![0b101].into(),
+                }),
+            ])
+            .check();
+    }
+}

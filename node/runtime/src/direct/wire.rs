@@ -162,6 +162,7 @@ fn invalid(why: &'static str) -> io::Error {
 #[cfg(test)]
 mod tests {
     use futures::executor::block_on;
+    use opus_core::testing::Golden;
 
     use super::*;
 
@@ -208,5 +209,29 @@ mod tests {
             let error = block_on(DirectFrame::read(&mut &encoded(&frame)[..])).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::InvalidData);
         }
+    }
+
+    #[test]
+    fn records_keep_their_golden_bytes() {
+        let mut golden = Golden::new("direct").bytes("DirectFrame", &encoded(&frame()));
+
+        // Each outcome that can be read gets a sample.
+        let mut bytes = BytesMut::new();
+        let (channel, outcome) = (frame().channel, AckOutcome::Accepted);
+        Ack {
+            channel,
+            seq: 5,
+            outcome,
+        }
+        .put(&mut bytes);
+        for outcome in 0..=u8::MAX {
+            bytes[ACK_BYTES - 1] = outcome;
+            if let Ok(ack) = block_on(Ack::read(&mut &bytes[..])) {
+                let mut written = BytesMut::new();
+                ack.put(&mut written);
+                golden = golden.bytes(&format!("Ack::{:?}", ack.outcome), &written);
+            }
+        }
+        golden.check();
     }
 }

@@ -70,6 +70,8 @@ pub(super) async fn write_all(
 
 #[cfg(test)]
 mod tests {
+    use opus_core::testing::Golden;
+
     use super::*;
 
     #[tokio::test]
@@ -97,5 +99,17 @@ mod tests {
             );
         }
         assert!(Header::read(&mut input).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn frame_keeps_its_golden_bytes() {
+        let (sender, frames) = mpsc::channel(1);
+        let message = "message".into();
+        sender.try_send(Frame { number: 2, message }).unwrap();
+        drop(sender);
+
+        let mut bytes = Vec::new();
+        write_all(frames, &mut bytes).await.unwrap();
+        Golden::new("state-frames").bytes("Frame", &bytes).check();
     }
 }

@@ -108,3 +108,39 @@ pub(crate) fn with_parents(
         (parent, *report)
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use opus_core::testing::Golden;
+
+    use super::*;
+
+    #[test]
+    fn messages_keep_their_golden_bytes() {
+        let silent = MemberReport::new(NodeId([1; 32]), ReportState::Silent);
+        let reported = MemberReport {
+            node: NodeId([2; 32]),
+            depth: 1,
+            state: ReportState::Reported,
+            rtt_us: Some(3),
+            rates: Some((4, 5)),
+            unlisted: 6,
+            age_ms: 7,
+        };
+
+        Golden::new("survey")
+            .value(
+                "SurveyRequest",
+                &SurveyRequest(OverlayId(1), SurveyScope::Whole),
+            )
+            .value("SurveyReply", &SurveyReply(vec![silent, reported]))
+            .variants(&[SurveyScope::Branch, SurveyScope::Whole])
+            .variants(&[
+                ReportState::Reported,
+                ReportState::Older,
+                ReportState::Silent,
+                ReportState::Unasked,
+            ])
+            .check();
+    }
+}

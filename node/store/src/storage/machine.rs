@@ -41,8 +41,8 @@ pub(crate) struct Machine {
 /// The state of the rows as a whole.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Summary {
-    applied: Option<LogIdForm>,
-    membership: Option<(LogIdForm, MembershipForm)>,
+    pub(crate) applied: Option<LogIdForm>,
+    pub(crate) membership: Option<(LogIdForm, MembershipForm)>,
     pub(crate) totals: StoreTotals,
 }
 

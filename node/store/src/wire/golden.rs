@@ -1,0 +1,252 @@
+//! The golden bytes of requests and replies, and of the commands that the log carries.
+
+use std::collections::BTreeMap;
+
+use openraft::{EntryPayload, impls::leader_id_adv::LeaderId};
+use opus_apps::{PermitClaim, PermitRole};
+use opus_core::{OverlayId, testing::Golden};
+use opus_ipc::message::state::{StateEntry, StateValue};
+
+use super::*;
+use crate::{
+    command::{Change, Command, Settings, WriteId},
+    raft::{Entry, LogId, MemberNode, Membership, Proposal, Vote},
+};
+
+const NODE: NodeId = NodeId([20; 32]);
+const STAMP: Stamp = Stamp(21, 22);
+
+#[test]
+fn requests_keep_their_golden_bytes() {
+    let store = StoreId {
+        overlay: OverlayId(1),
+        group: 2,
+    };
+    let claim = PermitClaim {
+        node: NODE,
+        role: PermitRole::Serve,
+        serial: 1,
+        until_s: Some(2),
+    };
+    let permit = Permit::sign(claim, "notes", "main", &[3; 32]);
+    let cursor = ExportCursor {
+        host: NODE,
+        export: 1,
+        after: "row".into(),
+    };
+
+    Golden::new("state-requests")
+        .value::<Request>("Request", &(store, Ask::Hello))
+        .variants(&[
+            Ask::Raft(
+                Header(1, 2, STAMP, Some(Stamp(3, 4))),
+                RaftAsk::Append(vote(), None, vec![], None),
+            ),
+            Ask::Hello,
+            Ask::Propose(write()),
+            Ask::ReadIndex,
+            Ask::Survey,
+            Ask::Call(Some(permit), StoreCall::Position),
+            Ask::Consent {
+                owner: NODE,
+                generation: 1,
+                bytes_max: 2,
+            },
+        ])
+        .variants(&raft_asks())
+        .variants(&[
+            StoreCall::Position,
+            StoreCall::Write(write()),
+            StoreCall::Read {
+                query: Query::Secrets,
+                age: Age::Local,
+                after: 1,
+            },
+            StoreCall::Survey,
+            StoreCall::Export {
+                age: Age::Local,
+                cursor: Some(cursor),
+            },
+        ])
+        .variants(&[
+            Query::Values(vec![key(), EntryKey::secret("token".to_owned())]),
+            Query::Keys {
+                prefix: key(),
+                after: Some(key()),
+            },
+            Query::Secrets,
+        ])
+        .variants(&[Age::Within(Some(1)), Age::Within(None), Age::Local])
+        .variants(&[Command::Write(write()), Command::Configure(settings())])
+        .variants(&[Change::Set("value".into()), Change::Delete, Change::Add(-1)])
+        .check();
+}
+
+#[test]
+fn replies_keep_their_golden_bytes() {
+    Golden::new("state-replies")
+        .variants::<Reply>(&[Ok(Answer::Consent), Err(fault())])
+        .variants(&answers())
+        .variants(&[
+            RaftAnswer::Appended(Some(log_id(1).into())),
+            RaftAnswer::Conflict(log_id(1).into()),
+            RaftAnswer::Vote(vote()),
+            RaftAnswer::Ballot {
+                vote: vote(),
+                is_granted: true,
+                last: Some(log_id(1).into()),
+            },
+            RaftAnswer::HandedOver,
+        ])
+        .variants(&[
+            WriteOutcome::Done {
+                rev: 1,
+                sums: vec![-2],
+            },
+            WriteOutcome::Refused(fault()),
+            WriteOutcome::Expired,
+        ])
+        .variants(&[CopyRole::Leader, CopyRole::Follower, CopyRole::Joining])
+        .check();
+}
+
+fn raft_asks() -> [RaftAsk; 4] {
+    let nodes = BTreeMap::from([(1, MemberNode(NODE))]);
+    let membership = Membership::new(vec![[1].into()], nodes).unwrap();
+    let last = Some(log_id(1).into());
+    let summary = Summary {
+        applied: last,
+        membership: Some((log_id(2).into(), (&membership).into())),
+        totals: totals(),
+    };
+
+    let payloads = [
+        EntryPayload::Blank,
+        EntryPayload::Normal(Proposal("command".into())),
+        EntryPayload::Membership(membership),
+    ];
+    let entries = (2..).map(log_id).zip(payloads);
+    let entries = entries.map(|(log_id, payload)| EntryForm::from(Entry { log_id, payload }));
+
+    [
+        RaftAsk::Append(vote(), last, entries.collect(), Some(log_id(0).into())),
+        RaftAsk::Vote {
+            is_trial: true,
+            vote: vote(),
+            last,
+            handed_over_by: Some(vote()),
+        },
+        RaftAsk::HandOver {
+            vote: vote(),
+            to: 2,
+            last,
+        },
+        RaftAsk::Page {
+            vote: vote(),
+            transfer: 1,
+            number: 2,
+            rows: vec![("row".into(), "value".into())],
+            summary: Some(summary.into()),
+        },
+    ]
+}
+
+fn answers() -> [Answer; 13] {
+    let values = StateValues::new(2, vec![Some(StateValue::new("value".into(), 1)), None]);
+    let keys = StateKeys::new(vec!["key".to_owned()], true);
+
+    let mut page = StatePage::default();
+    (page.generation, page.rev, page.bytes_max) = (1, 2, 3);
+    page.entries = vec![StateEntry::new(key().bucket, key().name, "value".into())];
+    page.next = Some("row".into());
+
+    let states = [Ok((CopyRole::Leader, 1)), Err("down".to_owned())];
+    let members = states.map(|state| SurveyedMember { node: NODE, state });
+    let survey = Survey {
+        totals: totals(),
+        is_settled: true,
+        members: members.into(),
+    };
+
+    [
+        Answer::Raft(STAMP, RaftAnswer::Appended(None)),
+        Answer::Stranger(1),
+        Answer::Outdated(STAMP),
+        Answer::Hello(1, 2, true),
+        Answer::Index(1),
+        Answer::Written(1, WriteOutcome::Expired),
+        Answer::Values(values),
+        Answer::Keys(keys),
+        Answer::Secrets(vec![("token".to_owned(), "value".into())]),
+        Answer::Survey(survey.into()),
+        Answer::Page(page),
+        Answer::Refused(fault()),
+        Answer::Consent,
+    ]
+}
+
+fn log_id(index: u64) -> LogId {
+    LogId::new(
+        LeaderId {
+            term: 23,
+            node_id: 24,
+        },
+        index,
+    )
+}
+
+fn vote() -> VoteForm {
+    let leader_id = LeaderId {
+        term: 25,
+        node_id: 26,
+    };
+    Vote {
+        leader_id,
+        committed: true,
+    }
+    .into()
+}
+
+fn key() -> EntryKey {
+    EntryKey::in_bucket(Some("bucket"), "key".to_owned())
+}
+
+fn write() -> Write {
+    Write {
+        id: WriteId {
+            floor: 27,
+            caller: 28,
+            number: 29,
+        },
+        conditions: vec![(key(), 30)],
+        changes: vec![(key(), Change::Delete)],
+    }
+}
+
+fn settings() -> Settings {
+    Settings {
+        version: 31,
+        generation: 32,
+        hosts: vec![NODE],
+        bytes_max: 33,
+    }
+}
+
+fn totals() -> StoreTotals {
+    StoreTotals {
+        settings: Some(settings()),
+        rev: 34,
+        keys: 35,
+        bytes: 36,
+        secrets: 37,
+        secret_bytes: 38,
+    }
+}
+
+fn fault() -> Fault {
+    Fault {
+        help: Some("remedy".to_owned()),
+        retry_ms: Some(39),
+        ..unavailable("cause")
+    }
+}
