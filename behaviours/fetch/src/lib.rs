@@ -9,7 +9,9 @@
 //!
 //! The machine, [`Spread`], keeps no content. The node's store reads and writes the pieces, which a
 //! [`manifest`] lists. [`CopyProgress`], [`CopyRoom`] and [`ReleaseChoice`] make the decisions
-//! about each copy, and [`Standby`] about its process. [`compat`] has version 1 of the protocol.
+//! about each copy, and [`Standby`] about its process.
+//!
+//! [`module`] is a second protocol, which downloads WebAssembly modules by their digest.
 //!
 //! Weaknesses: the root is trusted with the roster, and each node with its report. A node can
 //! claim a copy that it does not keep. Copies go to the first nodes that report, wherever they are.
@@ -22,13 +24,13 @@
 
 mod choice;
 mod command;
-pub mod compat;
 mod ctx;
 mod digest;
 mod holding;
 mod machine;
 pub mod manifest;
 mod mirror;
+pub mod module;
 mod progress;
 mod room;
 mod standby;

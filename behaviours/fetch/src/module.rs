@@ -1,7 +1,7 @@
 //! The protocol `module`: nodes fetch an item by its digest from any peer that has it.
 //!
-//! The first two releases need it, since they have no other version. All releases use it for the
-//! modules of `docs/reference/modules.md`. The entry point is [`Fetch`].
+//! The items are the WebAssembly modules of `docs/reference/modules.md`. The entry point is
+//! [`Fetch`].
 //!
 //! An application can bring its own program, which nodes run in a sandbox. The spec contains only
 //! the program's digest. When a node needs the program, [`Fetch`] queries its neighbours and the
