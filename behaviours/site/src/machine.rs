@@ -196,11 +196,7 @@ impl Site {
                 listed,
                 ..
             } if self.services.held.is_rooted_at(overlay, from) => {
-                // A released root lists only members. Without room for one, this node replaces it.
-                if held && listed.is_none() {
-                    holding::move_into_tree(self, now, overlay);
-                }
-                holders::on_root_answer(&mut self.router(), now, overlay, listed.filter(|_| held));
+                holders::on_root_answer(&mut self.router(), now, overlay, held.then_some(listed));
             }
             Message::Answer {
                 overlay,
@@ -250,7 +246,6 @@ impl Site {
             Message::Senders {
                 overlay,
                 edition,
-                senders,
                 twice,
                 census,
                 permits,
@@ -258,9 +253,8 @@ impl Site {
                 if self.memberships.get(overlay).is_some() {
                     ctx.access.offer(&ctx.directory, overlay, &permits);
                 }
-                let list = SenderList::new(edition, senders, twice, census);
+                let list = SenderList::new(edition, twice, census);
                 self.if_member(overlay, |it, ctx| census::on_list(it, ctx, now, from, list));
-                joins::replace_old_root(self, now, overlay);
             }
             Message::Lost { overlay, root } => self.on_loss_notice(now, from, overlay, root),
             Message::Enlist {
@@ -269,12 +263,9 @@ impl Site {
             } => self.plans().on_enlist(now, from, overlay, &enlistment),
             Message::Enlisted {
                 overlay,
-                refused,
-                verifies,
+                refused: true,
                 ..
-            } if refused || verifies != self.ctx.directory.is_signed(overlay) => {
-                self.plans().on_refusal(now, from, overlay);
-            }
+            } => self.plans().on_refusal(now, from, overlay),
             Message::Enlisted {
                 overlay,
                 place,
@@ -461,4 +452,4 @@ impl Machine for Site {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

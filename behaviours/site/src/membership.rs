@@ -100,8 +100,6 @@ struct Registration {
     /// The delivery policy that the relay received last.
     policy: Option<opus_relay::Policy>,
     crowd: crowd::SentTerms,
-    /// Whether the root that admitted this node runs a release without programs and censuses.
-    has_old_root: bool,
     /// The root given to the overlay machine, while that is a member.
     tree_root: Option<Contact>,
     /// Id of the last `Join` command to the overlay machine.
@@ -204,18 +202,6 @@ impl Membership {
     /// Returns whether a local program is attached as a source.
     pub(crate) fn has_source(&self) -> bool {
         !self.programs.senders.is_empty()
-    }
-
-    /// Returns whether a root of an earlier release has admitted this node.
-    pub(crate) const fn has_old_root(&self) -> bool {
-        self.registration.has_old_root && !self.is_rooted()
-    }
-
-    pub(crate) fn set_old_root(&mut self, is_old: bool) {
-        self.registration.has_old_root = is_old;
-        if is_old {
-            self.senders.forget_census();
-        }
     }
 
     /// Returns the role that this node reports to the root.

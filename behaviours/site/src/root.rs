@@ -28,8 +28,6 @@ pub(crate) struct RootState {
     pub(crate) handover: Handover,
     /// Present while frames need more than the tree.
     pub(crate) planner: Option<Box<Planner>>,
-    /// Earliest time of the next warning about a refused node.
-    pub(crate) next_warning: Time,
     knob: KnobTuner,
     copies: Copies,
 }
@@ -41,7 +39,6 @@ impl RootState {
             senders: SenderTable::default(),
             handover: Handover::default(),
             planner: None,
-            next_warning: Time::ZERO,
             knob: KnobTuner::default(),
             copies: Copies::default(),
         }

@@ -76,7 +76,7 @@ pub struct MemberView {
 pub struct MemberList {
     /// The programs that may send, ordered by id.
     pub senders: Vec<SenderView>,
-    /// Number of nodes with a program that only receives. Roots of earlier releases report none.
+    /// Number of nodes with a program that only receives, once the root has reported it.
     pub sinks: Option<u32>,
     /// Whether the list is complete: it comes from the current root, or there is no root.
     pub synced: bool,

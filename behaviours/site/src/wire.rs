@@ -99,9 +99,9 @@ pub enum Message {
         /// Present if the sender keeps frames of its ended source, and will join the next root.
         #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
         former: Option<FormerSource>,
-        /// To a holder: whether its replica is registered. Absent from released nodes.
-        #[serde(rename = "l", default, skip_serializing_if = "Option::is_none")]
-        listed: Option<bool>,
+        /// To a holder: whether its replica is registered.
+        #[serde(rename = "l", default, skip_serializing_if = "std::ops::Not::not")]
+        listed: bool,
     },
     /// To the root: requests admission to the overlay.
     Join(JoinRequest),
@@ -149,14 +149,12 @@ pub enum Message {
         overlay: OverlayId,
         /// The list's edition.
         edition: Edition,
-        /// At most `SENDERS_MAX`.
-        senders: Vec<NodeId>,
         /// Whether all members should receive two copies of each frame.
         #[serde(rename = "t", default, skip_serializing_if = "std::ops::Not::not")]
         twice: bool,
-        /// The description of the members. Nodes of earlier releases drop it.
-        #[serde(rename = "c", default, skip_serializing_if = "Option::is_none")]
-        census: Option<Census>,
+        /// The senders, and the number of sinks.
+        #[serde(rename = "c")]
+        census: Census,
         /// The permits of the senders' nodes, as many as fit. At most `SENDERS_MAX`.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         permits: Vec<Permit>,
@@ -165,10 +163,9 @@ pub enum Message {
     Lost {
         /// The overlay.
         overlay: OverlayId,
-        /// The lost root, since the child may follow its successor already. Absent from nodes of
-        /// earlier releases.
-        #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
-        root: Option<NodeId>,
+        /// The lost root, since the child may follow its successor already.
+        #[serde(rename = "r")]
+        root: NodeId,
     },
     /// From the root of a timed overlay: asks the receiver to be a relay node. Repeated every 20 s.
     Enlist {
@@ -188,9 +185,6 @@ pub enum Message {
         /// Whether the sender refuses or resigns because of its policy or limits.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         refused: bool,
-        /// Whether the node verifies the signatures of this application's frames.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        verifies: bool,
     },
     /// To the roots that enlisted the sender: the state of its links.
     Links {
@@ -247,9 +241,9 @@ pub struct JoinRequest {
     /// The sender is a member already, but finds no free child slot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stranded: bool,
-    /// The sender's programs. Absent from nodes of earlier releases.
-    #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
-    pub programs: Option<Programs>,
+    /// The sender's programs.
+    #[serde(rename = "p")]
+    pub programs: Programs,
     /// The sender's permit, if the spec requires one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub permit: Option<Box<Permit>>,
@@ -278,15 +272,12 @@ pub struct Welcome {
     /// The rate that the root announces, if a member has restrictions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate: Option<Rate>,
-    /// Indices of the receiver's programs that may send. Absent from roots of earlier releases.
-    #[serde(rename = "a", default, skip_serializing_if = "Option::is_none")]
-    pub accepted: Option<Vec<u16>>,
+    /// Indices of the receiver's programs that may send.
+    #[serde(rename = "a", default, skip_serializing_if = "Vec::is_empty")]
+    pub accepted: Vec<u16>,
     /// The previous source, while its frames are kept.
     #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
     pub former: Option<FormerSource>,
-    /// Whether the root signs and verifies this application's frames.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub verifies: bool,
     /// Present in the reply to a join that came through a proxy.
     #[serde(rename = "x", default, skip_serializing_if = "Option::is_none")]
     pub proxied: Option<ProxiedWelcome>,
@@ -321,10 +312,8 @@ pub struct Enlistment {
     pub prior: Option<[u32; 2]>,
     /// Peers whose links the node should monitor, at most `PEERS_MAX`.
     pub peers: Vec<Contact>,
-    /// Bytes per second of one copy of the frames, or 0 if not yet measured. Roots of earlier
-    /// releases send `None`, and do not understand refusals.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rate: Option<u32>,
+    /// Bytes per second of one copy of the frames, or 0 if not yet measured.
+    pub rate: u32,
 }
 
 /// One application in a digest.
@@ -336,9 +325,8 @@ pub struct DigestEntry {
     pub version: u64,
     /// Rank of its root announcement, if there is one.
     pub root: Option<Rank>,
-    /// See [`opus_apps::Precedence`]. Released nodes omit it, and keep the spec that came first.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tie: Option<u64>,
+    /// See [`opus_apps::Precedence`].
+    pub tie: u64,
 }
 
 /// Announces the root of an overlay. The announcement with the higher [`Rank`] wins.
@@ -350,7 +338,7 @@ pub struct RootAnnouncement {
     pub root: Contact,
     /// The root's `boots << 16 | counter`, or one more than the epoch that it overrides.
     pub epoch: u64,
-    /// The root's `boots`, if the epoch does not show them. Released nodes drop it.
+    /// The root's `boots`, if the epoch does not show them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boots: Option<u64>,
     /// Whether the root has withdrawn, after its source left and the drain time passed.
@@ -378,7 +366,7 @@ pub enum JoinRefusal {
 }
 
 impl RootAnnouncement {
-    /// The root's count of starts, or a higher number if a released node has passed this on.
+    /// The root's count of starts.
     pub(crate) fn boots(&self) -> u64 {
         self.boots.unwrap_or(self.epoch >> EPOCH_SHIFT)
     }
@@ -482,13 +470,13 @@ impl Wire for Message {
             | Self::Install { .. }
             | Self::Installed { .. } => Ok(()),
             Self::Join(join) => {
-                join.programs.as_ref().map_or(Ok(()), Programs::check)?;
+                join.programs.check()?;
                 join.member.as_ref().map_or(Ok(()), Contact::check)?;
                 join.contact.check()
             }
             Self::Welcome(welcome) => {
                 check_epoch(welcome.epoch)?;
-                limit(welcome.accepted.as_ref().map_or(0, Vec::len), SENDERS_MAX)?;
+                limit(welcome.accepted.len(), SENDERS_MAX)?;
                 check_contacts(&welcome.members, SAMPLE_MAX)
             }
             Self::Refuse { root, .. } => root.as_ref().map_or(Ok(()), RootAnnouncement::check),
@@ -500,16 +488,13 @@ impl Wire for Message {
             Self::Mates { members, .. } => check_contacts(members, CELL_CONTACTS_MAX),
             Self::Senders {
                 edition,
-                senders,
                 census,
                 permits,
                 ..
             } => {
                 check_epoch(edition.epoch.max(edition.number))?;
-                limit(senders.len().max(permits.len()), SENDERS_MAX)?;
-                census
-                    .as_mut()
-                    .map_or(Ok(()), |census| census.check(senders))
+                limit(permits.len(), SENDERS_MAX)?;
+                census.check()
             }
             Self::Enlist { enlistment, .. } => check_contacts(&enlistment.peers, PEERS_MAX),
             Self::Enlisted { place, mates, .. } => {

@@ -428,7 +428,7 @@ impl Directory {
         rest.map(|(&overlay, known)| DigestEntry {
             overlay,
             version: known.app.spec.version,
-            tie: Some(known.app.precedence().tiebreak),
+            tie: known.app.precedence().tiebreak,
             root: known.root.as_ref().map(RootAnnouncement::rank),
         })
     }
@@ -445,7 +445,7 @@ impl Directory {
             self.apps.get(&entry.overlay).is_none_or(|known| {
                 let offered = Precedence {
                     version: entry.version,
-                    tiebreak: entry.tie.unwrap_or(0),
+                    tiebreak: entry.tie,
                 };
                 offered > known.app.precedence()
                     || entry.root > known.root.as_ref().map(RootAnnouncement::rank)

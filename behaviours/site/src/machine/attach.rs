@@ -12,7 +12,7 @@ use crate::{
     },
     command::{AttachOptions, Ending, Event, Refusal},
     help::{self, HelpRequest},
-    membership::{Membership, Phase, census},
+    membership::{Membership, Phase},
     policy::Restraint,
     routes::holders,
     timer::Timer,
@@ -283,14 +283,6 @@ impl Site {
                 let why = Ending::Other("the application allows only one source");
                 self.end_attachment(now, att, why);
             }
-        }
-        let needs_current = |spec: &Spec| spec.is_reliable_group() || spec.is_signed();
-        if is_rooted && self.spec(overlay).is_some_and(needs_current) {
-            // All members join again, and those of earlier releases are refused.
-            self.if_member(overlay, |membership, ctx| {
-                membership.announce_root(ctx);
-                census::update(membership, ctx, now);
-            });
         }
     }
 

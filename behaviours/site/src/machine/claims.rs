@@ -61,7 +61,7 @@ pub(super) fn answer(membership: &mut Membership, ctx: &mut Ctx, now: Time, inqu
             overlay,
             held,
             former,
-            listed: None,
+            listed: false,
         },
     );
 }
@@ -106,7 +106,7 @@ pub(super) fn on_handover_timer(membership: &mut Membership, ctx: &mut Ctx, now:
                     overlay,
                     held: false,
                     former: None,
-                    listed: None,
+                    listed: false,
                 },
             );
         }

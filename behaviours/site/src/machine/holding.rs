@@ -1,5 +1,5 @@
-//! Moves the holder of a site into the overlay's tree, for the sake of a released node, a program
-//! or a component. A node never has both a [held site](crate::routes) and a membership.
+//! Moves the holder of a site into the overlay's tree, for the sake of a program or a component. A
+//! node never has both a [held site](crate::routes) and a membership.
 
 use opus_core::{OverlayId, Time};
 
@@ -21,7 +21,7 @@ pub(super) fn on_inquiry(site: &mut Site, now: Time, overlay: OverlayId, inquiry
                 overlay,
                 held: false,
                 former: None,
-                listed: None,
+                listed: false,
             },
         ),
     }

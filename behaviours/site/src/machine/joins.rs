@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use opus_apps::{AppKind, Spec};
 use opus_core::{NodeId, Offence, OverlayId, Time};
 use opus_overlay::Rate;
 
@@ -32,13 +31,12 @@ pub(super) fn on_join(site: &mut Site, now: Time, from: NodeId, mut join: JoinRe
         };
     }
 
-    let wants_census = join.programs.is_some();
     match admit(site, now, join) {
         Ok(welcome) => {
             site.ctx.send(from, welcome);
-            if wants_census {
-                site.if_member(overlay, |it, ctx| census::send(it, ctx, from));
-            }
+            site.if_member(overlay, |membership, ctx| {
+                census::send(membership, ctx, from)
+            });
             site.plans().on_reconnect(now, from);
         }
         Err(why) => {
@@ -142,23 +140,6 @@ fn on_root_welcome(site: &mut Site, now: Time, from: NodeId, welcome: Welcome) {
         return;
     }
     let ctx = &mut site.ctx;
-    let is_old = welcome.accepted.is_none();
-    let is_too_old = |spec: &Spec| {
-        (spec.is_reliable_group() && is_old) || (spec.is_signed() && !welcome.verifies)
-    };
-    if ctx.directory.spec(overlay).is_some_and(is_too_old) {
-        // An earlier release cannot carry the frames. Sinks wait until a sender replaces it.
-        membership.log(
-            ctx,
-            "warn",
-            "has a root of an earlier release; update that node",
-        );
-        if membership.has_source() {
-            site.become_root(now, overlay);
-        }
-        return;
-    }
-    membership.set_old_root(is_old);
     membership.takeover.lost = None;
     if ctx.directory.has_many_senders(overlay) {
         // The welcome proves that the root is alive.
@@ -186,39 +167,11 @@ fn on_root_welcome(site: &mut Site, now: Time, from: NodeId, welcome: Welcome) {
     ctx.timers
         .set_earliest(Timer::Watch(overlay), now + census::HEARTBEAT_INTERVAL);
     ctx.emit(Event::Members { overlay });
-    let is_refused = |index| {
-        welcome
-            .accepted
-            .as_ref()
-            .is_some_and(|it| !it.contains(&index))
-    };
     let refused = membership
         .programs
-        .select(|it| is_refused(it.program.index));
-    // An old root would count a node that only keeps frames as a sink.
-    membership.programs.keeps_frames &= !is_old;
+        .select(|sender| !welcome.accepted.contains(&sender.program.index));
     senders::answer(site, now, overlay, &refused);
     site.leave_if_unneeded(now, overlay);
-    replace_old_root(site, now, overlay);
-}
-
-/// Takes over from a root of an earlier release, which lists only the first program of each
-/// node. That node continues as a member. Its list must have arrived, so that no sender pauses.
-pub(super) fn replace_old_root(site: &mut Site, now: Time, overlay: OverlayId) {
-    let is_group = site
-        .spec(overlay)
-        .is_some_and(|it| it.kind == AppKind::MultiSender);
-    let membership = site.memberships.get(overlay);
-    if let Some(membership) = membership.filter(|it| is_group && it.has_old_root())
-        && let Phase::Member { root, epoch } = &membership.phase
-        && membership.senders().list().is_from((root.id, *epoch))
-        && membership
-            .programs
-            .confirmed()
-            .any(|it| it.program.index != 0)
-    {
-        site.become_root(now, overlay);
-    }
 }
 
 /// Handles the reply to a join that an admitted member sent because it finds no parent.

@@ -351,11 +351,11 @@ impl Site {
         now: Time,
         from: NodeId,
         overlay: OverlayId,
-        root: Option<NodeId>,
+        root: NodeId,
     ) {
         let membership = self.memberships.get(overlay);
         if membership.is_some_and(|it| it.edges().parent == Some(from)) {
-            self.on_root_lost(now, overlay, root);
+            self.on_root_lost(now, overlay, Some(root));
         }
     }
 
@@ -370,18 +370,13 @@ impl Site {
         };
         let current = membership.current_root(self.ctx.me.id).map(|(id, _)| id);
         let root = root.or_else(|| membership.tree_root()).or(current);
-        // With one source under an old root, no list would report that it is back.
-        let is_relevant =
-            self.ctx.directory.has_many_senders(overlay) || !membership.has_old_root();
-        if root == current
-            && is_relevant
-            && !membership.is_rooted()
-            && membership.takeover.record_loss(now)
-        {
+        if root == current && !membership.is_rooted() && membership.takeover.record_loss(now) {
             membership.takeover.lost = root;
             self.ctx.emit(Event::Members { overlay });
-            for &child in &membership.edges().children {
-                self.ctx.send(child, Message::Lost { overlay, root });
+            if let Some(root) = root {
+                for &child in &membership.edges().children {
+                    self.ctx.send(child, Message::Lost { overlay, root });
+                }
             }
             self.replace_root(now, overlay);
         }

@@ -190,3 +190,13 @@ fn keeps_machine_contract() {
     let log = contract::check(|| site(1, 1), &inputs);
     assert!(log.iter().any(|line| line.contains("Attached")));
 }
+
+/// The programs of a node that has one, in `role`.
+pub(crate) fn declared(role: Role) -> crate::Programs {
+    let listens = role == Role::Sink;
+    crate::Programs {
+        senders: vec![crate::Program::default(); usize::from(!listens)],
+        listens,
+        ..crate::Programs::default()
+    }
+}

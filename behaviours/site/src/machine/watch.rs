@@ -5,7 +5,7 @@
 //! - One of many senders. The root shows it as gone if they stop, and the sender replaces the root
 //!   if the answers stop.
 //! - A node with a standby source, which takes over if the root has no source or stops answering.
-//! - A member whose parent does not pass the census on. The root sends it directly.
+//! - A member whose parent has not passed the sender list on. The root sends it directly.
 //!
 //! Several standby sources may take over at the same moment. Each is therefore confirmed only after
 //! its announcement has stood for [`SETTLE_TIME`]. One that is outranked before waits again.
@@ -75,12 +75,12 @@ fn is_waiting(membership: &Membership) -> bool {
     !programs.standbys.is_empty() && !membership.has_source() && programs.claimant.is_none()
 }
 
-/// Returns whether a member sends, or depends on the root for the census.
+/// Returns whether a member sends, or depends on the root for the sender list.
 fn needs_heartbeat(membership: &Membership) -> bool {
     let parent = membership.edges().parent;
-    let lacks_census = parent.is_some_and(|it| !membership.senders().has_census_from(it));
+    let lacks_list = parent.is_some_and(|parent| !membership.senders().has_list_from(parent));
     let is_member = membership.admitted_by().is_some() && !membership.is_helper();
-    is_member && !membership.has_old_root() && (membership.has_source() || lacks_census)
+    is_member && (membership.has_source() || lacks_list)
 }
 
 fn send_heartbeat(site: &mut Site, now: Time, overlay: OverlayId, root: &Contact) {
@@ -103,7 +103,7 @@ fn send_heartbeat(site: &mut Site, now: Time, overlay: OverlayId, root: &Contact
     let is_connected = ctx.is_connected(root.id);
     if is_connected {
         let is_member = membership.admitted_by().is_some();
-        let edition = is_member.then(|| membership.senders().described().edition());
+        let edition = is_member.then(|| membership.senders().list().edition());
         ctx.send(
             root.id,
             Message::Ask {

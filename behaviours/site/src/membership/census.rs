@@ -13,7 +13,7 @@ use crate::{
     root::{Declared, SenderTable},
     timer::Timer,
     view::{MemberList, SenderView},
-    wire::{Census, MemberState, Message, Program, Role, SenderRow},
+    wire::{Census, MemberState, Message, Role, SenderRow},
 };
 
 /// Interval between a member's heartbeats to the root.
@@ -46,7 +46,7 @@ pub(crate) fn update(membership: &mut Membership, ctx: &mut Ctx, now: Time) {
         .iter()
         .filter(|(id, _)| *id != ctx.me.id);
     let others = others
-        .filter(|(_, it)| it.has_joined && it.listens())
+        .filter(|(_, it)| it.has_joined && it.programs.listens)
         .count();
     let sinks = others + usize::from(membership.programs.listens());
     publish(
@@ -111,8 +111,8 @@ fn declared(membership: &Membership, ctx: &Ctx) -> Vec<Declared> {
         } else {
             MemberState::Joining
         };
-        let (programs, has_heartbeat) = (member.senders().into_iter(), member.programs.is_some());
-        declared.extend(programs.map(|it| declare(&member.contact, it, state, has_heartbeat)));
+        let programs = member.programs.senders.iter().cloned();
+        declared.extend(programs.map(|program| declare(&member.contact, program, state, true)));
     }
     declared
 }
@@ -154,7 +154,7 @@ pub(crate) fn on_list(
         return;
     };
     if membership.edges.parent == Some(from) {
-        membership.senders.note_parent(from, &list);
+        membership.senders.note_parent(from);
         ctx.timers
             .set_earliest(Timer::Watch(membership.overlay), now + HEARTBEAT_INTERVAL);
     } else if from != root.0 {
@@ -233,27 +233,7 @@ pub(crate) fn member_list(membership: &Membership, ctx: &Ctx) -> MemberList {
         .takeover
         .lost
         .filter(|&lost| root.is_some_and(|it| it.0 == lost));
-    let is_many = ctx.directory.has_many_senders(membership.overlay);
-    let (rows, synced) = match (root, membership.admitted_by()) {
-        (Some(root), _) if membership.has_old_root() && is_many => {
-            (senders.rows(), senders.list().is_from(root))
-        }
-        (_, Some(root)) if membership.has_old_root() => {
-            let (node, program) = (root.clone(), Program::default());
-            (
-                vec![SenderRow {
-                    node,
-                    program,
-                    state: MemberState::Joined,
-                }],
-                true,
-            )
-        }
-        (root, _) => (
-            described_rows(senders.census()),
-            root.is_none_or(|it| senders.described().is_from(it)),
-        ),
-    };
+    let synced = root.is_none_or(|root| senders.list().is_from(root));
     // This node knows its own programs better than the root's last list does.
     let is_shown = |row: &SenderRow| {
         row.state != MemberState::Gone
@@ -272,25 +252,13 @@ pub(crate) fn member_list(membership: &Membership, ctx: &Ctx) -> MemberList {
         program: it.program.clone(),
         state,
     });
-    let rows = rows.into_iter().filter(is_shown).chain(own);
+    let rows = senders.rows().into_iter().filter(is_shown).chain(own);
     let by_id: BTreeMap<NodeId, SenderView> = rows.map(view).map(|it| (it.id, it)).collect();
     MemberList {
         senders: by_id.into_values().collect(),
         sinks: senders.census().map(|it| it.sinks),
         synced: synced || lost.is_some(),
     }
-}
-
-/// Returns the rows of a census, each with the hint of its node.
-fn described_rows(census: Option<&Census>) -> Vec<SenderRow> {
-    let Some(census) = census else {
-        return Vec::new();
-    };
-    let complete = |row: &SenderRow| SenderRow {
-        node: census.contact(row.node.id),
-        ..row.clone()
-    };
-    census.rows.iter().map(complete).collect()
 }
 
 fn view(row: SenderRow) -> SenderView {

@@ -4,7 +4,7 @@
 //!
 //! A helper holds a lease of one minute. It renews the lease while other members depend on it, and
 //! leaves the overlay when the lease ends. A helper is in the tree but never sends a join, so the
-//! root does not list it and roots of earlier releases accept it.
+//! root does not list it.
 
 use std::time::Duration;
 

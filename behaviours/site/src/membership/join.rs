@@ -1,8 +1,6 @@
 //! Joining an overlay, admitting others as its root, and leaving it.
 
-use std::time::Duration;
-
-use opus_apps::{AppKind, KNOB_MILLI_DEFAULT, PeerName, PermitRole, Spec};
+use opus_apps::{AppKind, KNOB_MILLI_DEFAULT, PermitRole, Spec};
 use opus_core::{Contact, NodeId, Time};
 use opus_overlay::Command;
 use opus_relay::program_id;
@@ -28,8 +26,6 @@ const UNANSWERED_MAX: u32 = 2;
 
 /// Joins through a proxy before a receiver dials the root. The first may only make the proxy dial.
 const PROXY_TRIES: u32 = 4;
-/// Minimum interval between warnings about refused releases, which retry ten times a second.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Membership {
     /// Asks the root for admission, and schedules a retry with exponential backoff. Returns whether
@@ -134,10 +130,7 @@ impl Membership {
         ctx.me.is_behind_router()
             && id != ctx.me.id
             && self.root.roster.admits_proxied(id)
-            && join
-                .programs
-                .as_ref()
-                .is_some_and(|programs| self.allows_proxy(ctx, join.role, programs))
+            && self.allows_proxy(ctx, join.role, &join.programs)
     }
 
     /// Sends a join with a new generation.
@@ -162,10 +155,7 @@ impl Membership {
             generation: self.reports.generation(),
             uplink,
             stranded: self.share.reports.is_stranded(),
-            programs: Some(Programs {
-                verifies: ctx.directory.is_signed(self.overlay),
-                ..self.programs.declare()
-            }),
+            programs: self.programs.declare(),
             permit: ctx
                 .access
                 .own_permit(&ctx.directory, self.overlay)
@@ -260,13 +250,11 @@ impl Membership {
             .access
             .admit_member(&ctx.directory, self.overlay, id, join.role, permit);
         let role = role.ok_or(JoinRefusal::Full)?;
-        if let Some(programs) = join.programs.as_mut().filter(|_| role == Role::Sink) {
-            programs.senders.clear();
+        if role == Role::Sink {
+            join.programs.senders.clear();
         }
-        self.check_release(ctx, now, &join)?;
         let spec = ctx.directory.spec(self.overlay);
         let is_unicast = spec.is_some_and(|spec| spec.kind == AppKind::Unicast);
-        let is_current = join.programs.is_some();
         let roster = &mut self.root.roster;
         if is_unicast && roster.iter().any(|(other, _)| other != id) {
             return Err(JoinRefusal::Taken);
@@ -278,8 +266,8 @@ impl Membership {
         roster.set_proxied(id, join.is_proxied);
         let was_idle = roster.get(id).map(RosterEntry::is_idle);
         let is_sender = |spec: &&Spec| spec.is_reliable_group() && ctx.may_send(self.overlay, id);
-        if let (Some(spec), Some(programs)) = (spec.filter(is_sender), &join.programs) {
-            for &index in &programs.ended {
+        if let Some(spec) = spec.filter(is_sender) {
+            for &index in &join.programs.ended {
                 let until = now + census::keep_time(spec);
                 self.root.senders.add_ended(id, index, until);
             }
@@ -312,7 +300,7 @@ impl Membership {
         let accepted = self.root.roster.retain_senders(id, is_accepted);
         Ok(Welcome {
             overlay: self.overlay,
-            accepted: is_current.then_some(accepted),
+            accepted,
             former: self.root.handover.former(now),
             generation,
             epoch,
@@ -320,7 +308,6 @@ impl Membership {
             members,
             rate: None,
             proxied,
-            verifies: ctx.directory.is_signed(self.overlay),
         })
     }
 
@@ -346,31 +333,6 @@ impl Membership {
         }
         members.truncate(SAMPLE_MAX);
         members
-    }
-
-    /// Refuses a node whose release cannot carry the application. It can decode no better reason.
-    fn check_release(
-        &mut self,
-        ctx: &mut Ctx,
-        now: Time,
-        join: &JoinRequest,
-    ) -> Result<(), JoinRefusal> {
-        let (spec, programs) = (ctx.directory.spec(self.overlay), join.programs.as_ref());
-        let lacks = if spec.is_some_and(Spec::is_signed) && !programs.is_some_and(|it| it.verifies)
-        {
-            "signed frames"
-        } else if spec.is_some_and(Spec::is_reliable_group) && programs.is_none() {
-            "complete groups"
-        } else {
-            return Ok(());
-        };
-        if self.root.next_warning <= now {
-            self.root.next_warning = now + WARNING_INTERVAL;
-            let node = PeerName(join.contact.id);
-            let what = format!("refuses {node}, whose release lacks {lacks}; update that node");
-            self.log(ctx, "warn", &what);
-        }
-        Err(JoinRefusal::Full)
     }
 
     /// Announces this node as the root, with an epoch above all known ones.

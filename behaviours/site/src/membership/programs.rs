@@ -112,7 +112,6 @@ impl LocalPrograms {
             senders: self.senders.values().map(|it| it.program.clone()).collect(),
             listens: self.listens(),
             ended: self.ended.clone(),
-            verifies: false,
         }
     }
 }

@@ -5,16 +5,13 @@
 //! each report, and receives its parent's list if they differ. This repairs a lost message, and
 //! also a forged list once its author is no longer the parent.
 //!
-//! A node of an earlier release forwards the list without its census, or not at all if there is
-//! only one source. Its children then request the list from the root, with their heartbeats.
-//!
 //! Limitation: an inner node can forge the list for its descendants while they remain below it.
 
 use std::time::Duration;
 
-use opus_core::{Bucket, Contact, NodeId, OverlayId, Time};
+use opus_core::{Bucket, NodeId, OverlayId, Time};
 
-use crate::wire::{Census, Edition, MemberState, Message, Program, SenderRow};
+use crate::wire::{Census, Edition, Message, SenderRow};
 
 /// Editions per second that a root creates. Further changes wait, so a node that rejoins repeatedly
 /// cannot flood the tree.
@@ -31,21 +28,19 @@ const MISMATCH_EXPIRY: Duration = Duration::from_secs(45);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SenderList {
     edition: Edition,
-    /// In ascending order, at most `SENDERS_MAX`.
+    /// The ids of the census's rows.
     ids: Vec<NodeId>,
     /// Whether all members receive two copies of each frame, regardless of the spec.
     two_copies: bool,
-    census: Option<Census>,
+    census: Census,
 }
 
 /// The sender list that this node holds, and the state for replacing it.
 #[derive(Debug)]
 pub(crate) struct Senders {
     list: SenderList,
-    /// The latest list that had a census. It outlasts a newer list without one.
-    described: SenderList,
-    /// The parent, if the last list from it had a census.
-    census_from: Option<NodeId>,
+    /// The last parent that has sent a list.
+    list_from: Option<NodeId>,
     /// At the root: whether it recently replaced another one.
     pub(super) is_successor: bool,
     /// At the root: the rate limit for new editions.
@@ -56,12 +51,9 @@ pub(crate) struct Senders {
 
 impl SenderList {
     /// Creates a list. The edition's digest is recomputed, because a peer could forge it.
-    pub(crate) fn new(
-        edition: Edition,
-        ids: Vec<NodeId>,
-        two_copies: bool,
-        census: Option<Census>,
-    ) -> Self {
+    pub(crate) fn new(edition: Edition, two_copies: bool, census: Census) -> Self {
+        let ids: Vec<NodeId> = census.rows.iter().map(SenderRow::id).collect();
+
         let mut hasher = blake3::Hasher::new();
         for id in &ids {
             hasher.update(&id.0);
@@ -95,7 +87,6 @@ impl SenderList {
         Message::Senders {
             overlay,
             edition: self.edition,
-            senders: self.ids.clone(),
             twice: self.two_copies,
             census: self.census.clone(),
             permits: Vec::new(),
@@ -112,8 +103,7 @@ impl Default for Senders {
     fn default() -> Self {
         Self {
             list: SenderList::default(),
-            described: SenderList::default(),
-            census_from: None,
+            list_from: None,
             is_successor: false,
             editions: Bucket::new(EDITIONS_PER_S, EDITIONS_BURST),
             mismatch: None,
@@ -131,45 +121,24 @@ impl Senders {
         self.is_successor
     }
 
-    /// Returns the latest census.
-    pub(crate) const fn census(&self) -> Option<&Census> {
-        self.described.census.as_ref()
+    /// Returns the census, once this node has a list.
+    pub(crate) fn census(&self) -> Option<&Census> {
+        (self.list.edition.number > 0).then_some(&self.list.census)
     }
 
-    /// Returns the latest list that had a census.
-    pub(crate) const fn described(&self) -> &SenderList {
-        &self.described
+    /// Returns whether `parent` has passed a list on to this node.
+    pub(crate) fn has_list_from(&self, parent: NodeId) -> bool {
+        self.list_from == Some(parent)
     }
 
-    /// Returns whether `parent` passes the census on to this node.
-    pub(crate) fn has_census_from(&self, parent: NodeId) -> bool {
-        self.census_from == Some(parent)
-    }
-
-    /// Returns a row for each listed sender. One that no census describes counts as the first
-    /// program of a node.
+    /// Returns a row for each listed sender, with the hint of its node.
     pub(crate) fn rows(&self) -> Vec<SenderRow> {
-        let row = |&id: &NodeId| {
-            let position = self.described.ids.iter().position(|&it| it == id);
-            match position
-                .zip(self.census())
-                .and_then(|(at, it)| Some((it.rows.get(at)?, it)))
-            {
-                Some((row, census)) => SenderRow {
-                    node: census.contact(row.node.id),
-                    ..row.clone()
-                },
-                None => SenderRow {
-                    node: Contact::bare(id),
-                    program: Program {
-                        receives: true,
-                        ..Program::default()
-                    },
-                    state: MemberState::Joined,
-                },
-            }
+        let census = &self.list.census;
+        let complete = |row: &SenderRow| SenderRow {
+            node: census.contact(row.node.id),
+            ..row.clone()
         };
-        self.list.ids.iter().map(row).collect()
+        census.rows.iter().map(complete).collect()
     }
 
     /// At the root: creates the next edition if its contents differ from the current one. Returns
@@ -183,7 +152,7 @@ impl Senders {
     ) -> Result<bool, Time> {
         let list = &self.list;
         let is_ours = list.is_from((me, epoch));
-        if is_ours && list.census.as_ref() == Some(&census) && list.two_copies == two_copies {
+        if is_ours && list.census == census && list.two_copies == two_copies {
             return Ok(false);
         }
         if !self.editions.take(now) {
@@ -196,48 +165,33 @@ impl Senders {
             number: previous + 1,
             digest: 0,
         };
-        let ids = census.rows.iter().map(SenderRow::id).collect();
-        self.replace(SenderList::new(edition, ids, two_copies, Some(census)));
+        self.list = SenderList::new(edition, two_copies, census);
         Ok(true)
     }
 
-    /// Records whether a list from the parent had a census.
-    pub(super) fn note_parent(&mut self, parent: NodeId, list: &SenderList) {
-        self.census_from = list.census.is_some().then_some(parent);
+    /// Records that `parent` has sent a list.
+    pub(super) const fn note_parent(&mut self, parent: NodeId) {
+        self.list_from = Some(parent);
     }
 
     /// Offers a list from the parent or the root, given the current root and epoch. Returns whether
     /// it replaced ours.
     pub(super) fn offer(&mut self, now: Time, root: (NodeId, u64), offered: SenderList) -> bool {
-        let adds_census = offered.edition == self.list.edition
-            && offered.census.is_some()
-            && offered.census != self.list.census;
-        let accepted = offered.is_from(root)
-            && (adds_census || self.is_superseded(now, root, offered.edition));
+        // The digest covers only the ids, so a forged census can have the true edition.
+        let corrects = offered.edition == self.list.edition && offered.census != self.list.census;
+        let accepted =
+            offered.is_from(root) && (corrects || self.is_superseded(now, root, offered.edition));
         if accepted {
             self.mismatch = None;
-            self.replace(offered);
+            self.list = offered;
         }
         accepted
-    }
-
-    /// Forgets the census, because the root runs an earlier release and creates none.
-    pub(super) fn forget_census(&mut self) {
-        self.described = SenderList::default();
     }
 
     /// Forgets the list, after this node has left the tree.
     pub(super) fn clear(&mut self) {
         self.list = SenderList::default();
-        self.census_from = None;
-        self.forget_census();
-    }
-
-    fn replace(&mut self, list: SenderList) {
-        if list.census.is_some() {
-            self.described.clone_from(&list);
-        }
-        self.list = list;
+        self.list_from = None;
     }
 
     fn is_superseded(&mut self, now: Time, root: (NodeId, u64), offered: Edition) -> bool {

@@ -57,7 +57,7 @@ struct MonitoredPeer {
 pub(super) struct Assignment {
     pub(super) root: NodeId,
     /// Bytes per second of one copy of the frames, as the root reports them.
-    pub(super) rate: Option<u64>,
+    pub(super) rate: u64,
     /// Links on which this node sends first copies according to its latest part.
     pub(super) primary_links: usize,
     until: Time,
@@ -88,7 +88,7 @@ impl Assignments {
         now: Time,
         overlay: OverlayId,
         root: NodeId,
-        rate: Option<u64>,
+        rate: u64,
         is_external: bool,
     ) {
         let before = self.by_overlay.remove(&overlay);
@@ -291,7 +291,7 @@ impl Assignments {
     }
 
     pub(super) fn rate(&self, overlay: OverlayId) -> Option<u64> {
-        self.by_overlay.get(&overlay)?.rate
+        Some(self.by_overlay.get(&overlay)?.rate)
     }
 
     /// Returns the assignments from which this node has not resigned.

@@ -54,20 +54,20 @@ impl<'a> Plans<'a> {
             .memberships
             .get(overlay)
             .is_some_and(|it| it.feeds_own_tree(self.ctx));
-        let is_saturated = is_own && self.link_budget(overlay, self.ctx.me.id, None) == 0;
+        let is_saturated = is_own && self.link_budget(overlay, self.ctx.me.id, 0) == 0;
         (spec.sla.reliability > 0.0 && !is_saturated).then_some((spec.sla.reliability, deadline))
     }
 
     /// Returns the number of links on which this node may send the frames of a plan.
     ///
-    /// `rate` is the stream's bytes per second as the root reports them.
-    pub(super) fn link_budget(&self, overlay: OverlayId, root: NodeId, rate: Option<u64>) -> usize {
+    /// `rate` is the stream's bytes per second as the root reports them, or 0.
+    pub(super) fn link_budget(&self, overlay: OverlayId, root: NodeId, rate: u64) -> usize {
         let is_new_work = !self.assignments.contains(overlay);
         let is_restrained = is_new_work && self.ctx.policy.restraint == Restraint::NoNewWork;
         if root != self.ctx.me.id && (is_restrained || !self.ctx.carries(overlay)) {
             return 0;
         }
-        let rate = rate.unwrap_or(0).max(self.upload.rate(overlay));
+        let rate = rate.max(self.upload.rate(overlay));
         let Some(spare) = self
             .upload
             .spare(self.ctx, rate)
@@ -79,9 +79,8 @@ impl<'a> Plans<'a> {
             .assignments
             .active()
             .filter(|&(other, it)| other != overlay && self.is_metered(other, it.root));
-        let taken = others.map(|(other, it)| {
-            it.rate.unwrap_or(0).max(self.upload.rate(other)) * it.primary_links as u64
-        });
+        let taken = others
+            .map(|(other, it)| it.rate.max(self.upload.rate(other)) * it.primary_links as u64);
         let spare = spare.saturating_sub(taken.sum());
         let replaced = u64::from(self.replaces_tree(overlay));
         let links = spare

@@ -2,8 +2,7 @@
 //!
 //! A node takes part in a plan only as far as its owner's policy and limits allow. It reports only
 //! as many links as it can feed, so no plan gives it more. A node that can feed none replies with a
-//! refusal. Roots of earlier releases would read any reply as consent, and make all their relay
-//! nodes probe this one. They get no reply, and give up after 5 s.
+//! refusal.
 
 use std::time::Duration;
 
@@ -48,12 +47,12 @@ impl Plans<'_> {
             return;
         };
         let class = spec.class();
-        let verifies = spec.is_signed();
+        let is_signed = spec.is_signed();
         let is_external = !self.is_open_as_member(overlay);
-        let rate = enlistment.rate.map(u64::from);
+        let rate = u64::from(enlistment.rate);
         let links = self.link_budget(overlay, from, rate);
         if !self.assignments.accepts(overlay, is_external) || links == 0 {
-            self.refuse(now, overlay, from, rate.is_some());
+            self.refuse(now, overlay, from);
             return;
         }
         if is_external {
@@ -62,7 +61,7 @@ impl Plans<'_> {
                 class,
                 key: *enlistment.key,
             });
-            if verifies {
+            if is_signed {
                 let policy = Policy::implied(class).with_signatures();
                 self.ctx.relay(Command::Policy { overlay, policy });
             }
@@ -102,7 +101,6 @@ impl Plans<'_> {
                 place,
                 mates,
                 refused: false,
-                verifies,
             };
             self.ctx.send(from, reply);
         }
@@ -117,8 +115,11 @@ impl Plans<'_> {
         }
         let (overlay, primary_links) = (part.flow.overlay, part.primary.0.len());
         let rate = self.assignments.rate(overlay);
-        if self.link_budget(overlay, from, rate) < primary_links.max(1) {
-            self.refuse(now, overlay, from, rate.is_some());
+        if self.link_budget(overlay, from, rate.unwrap_or(0)) < primary_links.max(1) {
+            // Without an assignment, there is nothing to resign from.
+            if rate.is_some() {
+                self.refuse(now, overlay, from);
+            }
             return;
         }
         self.assignments.set_primary_links(overlay, primary_links);
@@ -223,21 +224,20 @@ impl Plans<'_> {
             .collect();
         for (overlay, root, rate, primary_links) in others {
             if self.link_budget(overlay, root, rate) < primary_links.max(1) {
-                self.refuse(now, overlay, root, rate.is_some());
+                self.refuse(now, overlay, root);
             }
         }
     }
 
-    /// Resigns from an assignment, and sends a refusal if the root `understands` it.
-    fn refuse(&mut self, now: Time, overlay: OverlayId, root: NodeId, understands: bool) {
+    /// Resigns from an assignment, and sends a refusal.
+    fn refuse(&mut self, now: Time, overlay: OverlayId, root: NodeId) {
         self.assignments.resign(self.ctx, now, overlay, root);
-        if understands && self.ctx.is_connected(root) {
+        if self.ctx.is_connected(root) {
             let refusal = Message::Enlisted {
                 overlay,
                 place: None,
                 mates: Vec::new(),
                 refused: true,
-                verifies: false,
             };
             self.ctx.send(root, refusal);
         }

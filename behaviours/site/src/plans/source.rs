@@ -111,7 +111,7 @@ impl Plans<'_> {
         planner.select_nodes(self.ctx, now, overlay, candidates);
         self.enlist(now, overlay);
 
-        let source_links_max = self.link_budget(overlay, self.ctx.me.id, None);
+        let source_links_max = self.link_budget(overlay, self.ctx.me.id, 0);
         let replaces_tree = self.replaces_tree(overlay);
         let (slot, number) = (self.assignments.slot(now), self.ctx.next_id());
         self.if_planning(overlay, |planner, ctx| {
@@ -145,7 +145,7 @@ impl Plans<'_> {
                 key: key.into(),
                 prior,
                 peers,
-                rate: Some(rate),
+                rate,
             };
             if id == me {
                 self.on_enlist(now, me, overlay, &enlistment);

@@ -14,7 +14,7 @@ use opus_core::{BoundedMap, Contact, NodeId, Rng, Time};
 use opus_model::{Coordinate, Position};
 use rand::seq::IteratorRandom;
 
-use crate::wire::{MemberRow, MemberState, Program, Programs, Role, SAMPLE_MAX, Uplink};
+use crate::wire::{MemberRow, MemberState, Programs, Role, SAMPLE_MAX, Uplink};
 
 /// Members by node id. Overflow: a newcomer is refused.
 #[derive(Clone, Debug)]
@@ -28,8 +28,7 @@ pub(crate) struct Roster {
 /// How long a missing member is remembered. dicast remembers an evicted node for the same time.
 const MISSING_TTL: Duration = Duration::from_secs(600);
 
-/// Time that a member has to find a parent. Nodes of earlier releases do not report a failed
-/// search.
+/// Time that a member has to find a parent.
 const SEARCH: Duration = Duration::from_secs(5);
 
 /// The same for a member with an upload limit, which may slow its search. Such a member reports a
@@ -62,33 +61,14 @@ pub(crate) struct RosterEntry {
     pub(crate) has_joined: bool,
     /// Whether only a proxy vouches for its join.
     pub(crate) is_proxied: bool,
-    /// Its programs, unless it runs an earlier release.
-    pub(crate) programs: Option<Programs>,
+    /// The programs that its newest `Join` declares.
+    pub(crate) programs: Programs,
 }
 
 impl RosterEntry {
-    /// Returns its sending programs. A node of an earlier release has at most one.
-    pub(crate) fn senders(&self) -> Vec<Program> {
-        match &self.programs {
-            Some(programs) => programs.senders.clone(),
-            None if self.role == Role::Source => vec![Program {
-                receives: true,
-                ..Program::default()
-            }],
-            None => Vec::new(),
-        }
-    }
-
     /// Returns whether it has no program, and is a member only to supply kept frames.
     pub(crate) fn is_idle(&self) -> bool {
-        self.role == Role::Sink && !self.listens()
-    }
-
-    /// Returns whether it has a program that only receives.
-    pub(crate) fn listens(&self) -> bool {
-        self.programs
-            .as_ref()
-            .map_or(self.role == Role::Sink, |it| it.listens)
+        self.role == Role::Sink && !self.programs.listens
     }
 
     /// Returns whether its search for a parent has failed.
@@ -142,7 +122,7 @@ impl Roster {
                 overdue: now,
                 has_joined: false,
                 is_proxied: false,
-                programs: None,
+                programs: Programs::default(),
             }
         })?;
         member.last_seen = now;
@@ -179,7 +159,7 @@ impl Roster {
 
     /// Records the programs that a member declared in its join of `generation`, unless a newer join
     /// has arrived.
-    pub(crate) fn set_programs(&mut self, id: NodeId, generation: u64, programs: Option<Programs>) {
+    pub(crate) fn set_programs(&mut self, id: NodeId, generation: u64, programs: Programs) {
         if let Some(member) = self.members.get_mut(&id)
             && generation >= member.join_generation
         {
@@ -194,11 +174,7 @@ impl Roster {
         id: NodeId,
         is_accepted: impl Fn(u16) -> bool,
     ) -> Vec<u16> {
-        let Some(programs) = self
-            .members
-            .get_mut(&id)
-            .and_then(|it| it.programs.as_mut())
-        else {
+        let Some(RosterEntry { programs, .. }) = self.members.get_mut(&id) else {
             return Vec::new();
         };
         programs.senders.retain(|it| is_accepted(it.index));

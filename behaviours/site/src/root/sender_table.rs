@@ -29,7 +29,7 @@ pub(crate) struct SenderTable {
 #[derive(Debug)]
 pub(crate) struct Declared {
     pub(crate) row: SenderRow,
-    /// Whether its node sends heartbeats. The root and nodes of earlier releases send none.
+    /// Whether its node sends heartbeats. The root sends none.
     pub(crate) has_heartbeat: bool,
 }
 

@@ -3,8 +3,6 @@
 //! Such a *holder* sends no frames, so it needs no tree. It registers at the site's root once.
 //! One heartbeat to each root then renews all its registrations there, and shows that the root is
 //! alive. If it is not, the holder announces itself, and the highest announcement wins.
-//!
-//! Released nodes know only trees. A holder that meets one joins the tree (`machine/holding.rs`).
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -99,7 +97,7 @@ pub(crate) fn on_holder_heartbeat(
         overlay,
         held,
         former: None,
-        listed: Some(is_listed),
+        listed: is_listed,
     };
     router.ctx.send(from, answer);
 }

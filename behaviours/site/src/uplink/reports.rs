@@ -1,6 +1,6 @@
 //! A member's reports to the root about its upload limit, and about failing to find a parent.
 //!
-//! Both travel in a repeated `Join`, which roots of all releases accept.
+//! Both travel in a repeated `Join`.
 
 use opus_core::{Contact, NodeId, OverlayId};
 

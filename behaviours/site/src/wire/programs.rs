@@ -1,7 +1,4 @@
 //! The types with which messages describe the programs at a node.
-//!
-//! All of them travel in optional fields. Nodes of earlier releases send none, which is how a root
-//! or a member recognises them, and drop them when they forward a sender list.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{MemberState, NAME_BYTES_MAX, SENDERS_MAX, limit};
 
-/// Bytes available for the rows of a sender list. With 64 ids and the edition, the message then
-/// stays below the 12 KiB that all releases accept.
+/// Bytes available for the rows of a sender list. The rest of a message's 12 KiB is for the edition
+/// and some permits.
 const ROWS_BYTES_MAX: usize = 9_600;
 /// Upper bound for the encoding of a row without its name and hint.
 const ROW_BYTES: usize = 64;
@@ -42,9 +39,6 @@ pub struct Programs {
     /// restarted knows them from nowhere else.
     #[serde(rename = "e", default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ended: BTreeSet<u16>,
-    /// Whether the node signs and verifies this application's frames.
-    #[serde(rename = "v", default, skip_serializing_if = "std::ops::Not::not")]
-    pub verifies: bool,
 }
 
 /// One entry of a sender list.
@@ -59,7 +53,7 @@ pub struct SenderRow {
     pub state: MemberState,
 }
 
-/// The description of an overlay's members that accompanies its sender list.
+/// The contents of a sender list: the senders, and the number of sinks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Census {
     /// One row per sender, in the order of the ids.
@@ -128,13 +122,9 @@ impl Census {
         found.cloned().unwrap_or_else(|| Contact::bare(node))
     }
 
-    /// Checks the rows, which must describe exactly the senders `ids`, and trims the hints so that
-    /// the list can be forwarded.
-    pub(super) fn check(&mut self, ids: &[NodeId]) -> Result<(), Malformed> {
+    /// Checks the rows, and trims the hints so that the list can be forwarded.
+    pub(super) fn check(&mut self) -> Result<(), Malformed> {
         limit(self.rows.len(), SENDERS_MAX)?;
-        if !self.rows.iter().map(SenderRow::id).eq(ids.iter().copied()) {
-            return Err(Malformed::Invalid("rows do not match the senders"));
-        }
         for row in &self.rows {
             row.node.check()?;
             row.program.check()?;

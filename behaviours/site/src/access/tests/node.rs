@@ -13,6 +13,7 @@ use super::{id, overlay};
 use crate::{
     Command, Config, Event, Role, RootAnnouncement, Site,
     access::{self, Exchange},
+    machine::tests::declared,
     wire::{JoinRequest, Message},
 };
 
@@ -149,7 +150,7 @@ impl Wire for TestMessage {
     }
 }
 
-/// A join of node 3, as an earlier release or a modified node sends it.
+/// A join of node 3, as a modified node sends it.
 pub(super) fn join(role: Role, permit: Option<Permit>) -> Message {
     Message::Join(JoinRequest {
         overlay: overlay(),
@@ -161,6 +162,6 @@ pub(super) fn join(role: Role, permit: Option<Permit>) -> Message {
         is_proxied: false,
         member: None,
         permit: permit.map(Box::new),
-        programs: None,
+        programs: declared(role),
     })
 }

@@ -114,7 +114,7 @@ fn wild_route_message(rng: &mut Rng) -> RouteMessage {
 fn wild_digest(rng: &mut Rng, overlay: OverlayId) -> Message {
     let count = rng.random_range(0..20);
     let entry = |rng: &mut Rng, index: u64| DigestEntry {
-        tie: Some(index),
+        tie: index,
         overlay: OverlayId(overlay.0.wrapping_add(index)),
         version: wild_number(rng),
         root: rng
@@ -153,22 +153,17 @@ fn wild_list(rng: &mut Rng, overlay: OverlayId) -> Message {
         program: wild_program(rng),
         state: pick(rng, &[MemberState::Joined, MemberState::Gone]),
     };
-    let rows: Vec<SenderRow> = fewer_than(rng, 8, row);
-    let senders = if rng.random() {
-        rows.iter().map(SenderRow::id).collect()
-    } else {
-        (0..rng.random_range(0..80)).map(node).collect()
-    };
+    let limit = pick(rng, &[8, 80]);
+    let rows = fewer_than(rng, limit, row);
     Message::Senders {
         overlay,
         edition: wild_edition(rng),
-        senders,
         twice: rng.random(),
         permits: Vec::new(),
-        census: rng.random::<bool>().then_some(Census {
+        census: Census {
             rows,
             sinks: u32::MAX,
-        }),
+        },
     }
 }
 
@@ -188,12 +183,11 @@ fn wild_join(rng: &mut Rng, overlay: OverlayId) -> Message {
         stranded: rng.random(),
         is_proxied: rng.random_bool(0.2),
         member: rng.random_bool(0.2).then(|| wild_contact(rng)),
-        programs: rng.random::<bool>().then(|| Programs {
+        programs: Programs {
             senders: fewer_than(rng, 70, wild_program),
             listens: rng.random(),
-            verifies: false,
             ended: (0..rng.random_range(0..3)).map(|_| rng.random()).collect(),
-        }),
+        },
     })
 }
 
@@ -208,10 +202,7 @@ fn wild_welcome(rng: &mut Rng, overlay: OverlayId) -> Message {
             member: node(rng.random_range(0..4)),
             may_connect: rng.random(),
         }),
-        verifies: false,
-        accepted: rng
-            .random::<bool>()
-            .then(|| (0..rng.random_range(0..3)).collect()),
+        accepted: (0..rng.random_range(0..3)).collect(),
         members: fewer_than(rng, 40, wild_contact),
         rate: rng.random::<bool>().then(|| opus_overlay::Rate {
             is_backlog: rng.random(),
@@ -252,7 +243,7 @@ fn wild_message(rng: &mut Rng, overlay: OverlayId, spec: &[u8]) -> Message {
                 source: wild_contact(rng).id,
                 key: [3; 32].into(),
             }),
-            listed: None,
+            listed: rng.random(),
         },
         5 => wild_join(rng, overlay),
         6 => wild_welcome(rng, overlay),
@@ -278,7 +269,7 @@ fn wild_message(rng: &mut Rng, overlay: OverlayId, spec: &[u8]) -> Message {
         10 => wild_list(rng, overlay),
         11 => Message::Lost {
             overlay,
-            root: rng.random::<bool>().then(|| wild_contact(rng).id),
+            root: wild_contact(rng).id,
         },
         12 => Message::Route {
             overlay: OverlayId(overlay.0.wrapping_add(pick(rng, &[0, 0, 1, 300]))),
@@ -395,7 +386,7 @@ fn validation_rejects_oversized_lists_and_numbers() {
     assert!(mates(CELL_CONTACTS_MAX).check().is_ok());
     assert!(mates(CELL_CONTACTS_MAX + 1).check().is_err());
     let entry = DigestEntry {
-        tie: None,
+        tie: 0,
         overlay,
         version: 1,
         root: None,
@@ -452,8 +443,7 @@ fn largest_valid_messages_fit_limits() {
             rate: None,
             proxied: None,
             former: None,
-            verifies: false,
-            accepted: Some(vec![u16::MAX; SENDERS_MAX]),
+            accepted: vec![u16::MAX; SENDERS_MAX],
             overlay,
             generation: u64::MAX,
             epoch: EPOCH_MAX,
@@ -513,10 +503,9 @@ fn full_list(name: &str) -> Message {
             number: EPOCH_MAX,
             digest: u64::MAX,
         },
-        senders: census.rows.iter().map(SenderRow::id).collect(),
         twice: true,
         permits: Vec::new(),
-        census: Some(census),
+        census,
     }
 }
 
@@ -532,13 +521,8 @@ fn full_census_fits_limits_with_names_of_any_length() {
 }
 
 #[test]
-fn validation_rejects_bad_names_and_borrowed_ids() {
+fn validation_rejects_bad_names() {
     assert!(full_list("two\nlines").check().is_err());
     let too_long = "n".repeat(crate::NAME_BYTES_MAX + 1);
     assert!(full_list(&too_long).check().is_err());
-    let mut message = full_list("alice");
-    if let Message::Senders { senders, .. } = &mut message {
-        senders[0] = node(1);
-    }
-    assert!(message.check().is_err());
 }

@@ -16,7 +16,7 @@ use super::*;
 use crate::{
     CellEvent,
     plans::Job,
-    wire::{Edition, Enlistment, JoinRequest},
+    wire::{Census, Edition, Enlistment, JoinRequest, Program, SenderRow},
 };
 
 /// Returns a network in which node 0 is the source of a timed application that all nodes know.
@@ -41,7 +41,7 @@ pub(super) fn timed_spec(kind: AppKind, version: u64, deadline_ms: u32) -> Spec 
     spec
 }
 
-/// The join of node `from` without any optional field, as earlier releases send it.
+/// The join of node `from` without any optional field.
 pub(super) fn plain_join(from: u32, overlay: OverlayId, role: Role, generation: u64) -> Message {
     Message::Join(JoinRequest {
         overlay,
@@ -49,7 +49,7 @@ pub(super) fn plain_join(from: u32, overlay: OverlayId, role: Role, generation: 
         contact: Contact::bare(node(from)),
         generation,
         permit: None,
-        programs: None,
+        programs: declared(role),
         uplink: None,
         stranded: false,
         is_proxied: false,
@@ -57,13 +57,19 @@ pub(super) fn plain_join(from: u32, overlay: OverlayId, role: Role, generation: 
     })
 }
 
-/// The sender list of a root and epoch without any optional field, as earlier releases send it.
+/// The sender list of a root and epoch without any optional field.
 pub(super) fn plain_list(
     overlay: OverlayId,
     (root, epoch): (NodeId, u64),
     number: u64,
     senders: Vec<NodeId>,
 ) -> Message {
+    let row = |id| SenderRow {
+        node: Contact::bare(id),
+        program: Program::default(),
+        state: MemberState::Joined,
+    };
+    let rows = senders.into_iter().map(row).collect();
     let edition = Edition {
         epoch,
         root: root.folded(),
@@ -73,10 +79,9 @@ pub(super) fn plain_list(
     Message::Senders {
         overlay,
         edition,
-        senders,
         twice: false,
         permits: Vec::new(),
-        census: None,
+        census: Census { rows, sinks: 0 },
     }
 }
 
@@ -87,7 +92,7 @@ pub(super) fn receive(net: &mut Net<Site>, at: u32, from: u32, message: Message)
 /// Makes node 0 ask node 1 to monitor its links to `peers`.
 fn enlist(net: &mut Net<Site>, overlay: OverlayId, peers: Vec<Contact>) {
     let enlistment = Enlistment {
-        rate: None,
+        rate: 0,
         key: [1; 32].into(),
         prior: None,
         peers,

@@ -1,4 +1,4 @@
-//! Tests of several programs at one node, the member list, and nodes of earlier releases.
+//! Tests of several programs at one node, and of the member list.
 
 use opus_apps::Delivery;
 use opus_core::testing::LinkFault;
@@ -7,7 +7,7 @@ use super::{
     plans::{receive, timed},
     *,
 };
-use crate::wire::{JoinRefusal, SENDERS_MAX, Welcome};
+use crate::wire::SENDERS_MAX;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -30,18 +30,6 @@ fn names(net: &Net<Site>, at: u32, overlay: OverlayId) -> Vec<String> {
     let mut names: Vec<String> = list.senders.into_iter().filter_map(|it| it.name).collect();
     names.sort();
     names
-}
-
-/// Delivers the join of a node of an earlier release.
-fn old_join(net: &mut Net<Site>, from: u32, overlay: OverlayId, role: Role) {
-    receive(net, 0, from, plans::plain_join(from, overlay, role, 1));
-}
-
-fn reliable_group() -> Spec {
-    let mut spec = spec("a", 2);
-    spec.kind = AppKind::MultiSender;
-    spec.delivery = Some(Delivery::default_for(spec.class()));
-    spec
 }
 
 #[test]
@@ -138,7 +126,7 @@ fn silent_sender_is_hidden_but_still_carried() {
 }
 
 #[test]
-fn member_below_an_old_parent_gets_the_census_from_the_root() {
+fn member_below_a_silent_parent_gets_the_census_from_the_root() {
     let (mut net, overlay) = timed(3, AppKind::MultiSender);
     attach(&mut net, 1, 1, Role::Sink);
     attach(&mut net, 2, 1, Role::Sink);
@@ -152,74 +140,6 @@ fn member_below_an_old_parent_gets_the_census_from_the_root() {
     net.run_for(2 * SECOND);
     assert_eq!(names(&net, 2, overlay), ["alice"]);
     assert_eq!(net.machine(node(2)).member_list(overlay).sinks, Some(2));
-}
-
-#[test]
-fn old_sender_is_listed_under_its_node_id() {
-    let (mut net, overlay) = timed(2, AppKind::MultiSender);
-    old_join(&mut net, 1, overlay, Role::Source);
-    net.run_for(20 * SECOND);
-    let list = net.machine(node(0)).member_list(overlay);
-    assert!(list.senders.iter().any(|it| it.id == node(1)));
-}
-
-#[test]
-fn second_program_takes_over_from_an_old_root() {
-    let (mut net, overlay) = timed(2, AppKind::MultiSender);
-    let epoch = net.machine(node(1)).app(&app()).unwrap().epoch;
-    net.set_fault(|_, _, _, _| LinkFault::Lose);
-    let admit = |net: &mut Net<Site>| {
-        let (generation, key) = (u64::MAX, [1; 32].into());
-        let welcome = Message::Welcome(Welcome {
-            proxied: None,
-            overlay,
-            generation,
-            epoch,
-            key,
-            members: Vec::new(),
-            rate: None,
-            former: None,
-            verifies: false,
-            accepted: None,
-        });
-        receive(net, 1, 0, welcome);
-    };
-    join(&mut net, 1, 1, "alice");
-    admit(&mut net);
-    edges(&mut net, overlay, 1, Some(0), &[]);
-    let list = plans::plain_list(overlay, (node(0), epoch), 1, vec![node(0), node(1)]);
-    receive(&mut net, 1, 0, list);
-    net.run_for(20 * SECOND);
-    assert_eq!(state(&net, 1, overlay), AppState::Joined);
-    assert_eq!(net.machine(node(1)).member_list(overlay).senders.len(), 2);
-
-    join(&mut net, 1, 2, "bob");
-    admit(&mut net);
-    assert_eq!(attached(&net, 1), [1, 2]);
-    assert_eq!(state(&net, 1, overlay), AppState::Rooted);
-    assert_eq!(
-        net.machine(node(1)).memberships.get(overlay).unwrap().key(),
-        Some([1; 32])
-    );
-}
-
-#[test]
-fn reliable_group_refuses_old_nodes_with_a_known_reason() {
-    let (mut net, overlay) = net_with_app(2);
-    deploy(&mut net, 0, &reliable_group());
-    attach(&mut net, 0, 1, Role::Peer);
-    let reason = std::rc::Rc::new(std::cell::Cell::new(None));
-    let seen = std::rc::Rc::clone(&reason);
-    net.set_fault(move |_, _, _, message| {
-        if let Message::Refuse { why, .. } = message {
-            seen.set(Some(*why));
-        }
-        LinkFault::Deliver
-    });
-    old_join(&mut net, 1, overlay, Role::Sink);
-    net.run_for(SECOND);
-    assert_eq!(reason.get(), Some(JoinRefusal::Full));
-    assert_eq!(net.machine(node(0)).members(overlay).len(), 1);
 }
 
 #[test]
@@ -267,7 +187,7 @@ fn late_notice_about_a_replaced_root_hides_no_sender() {
     net.run_for(2 * SECOND);
     edges(&mut net, overlay, 1, Some(2), &[]);
     for (lost, listed) in [(9, vec!["alice"]), (0, vec![])] {
-        let root = Some(node(lost));
+        let root = node(lost);
         receive(&mut net, 1, 2, Message::Lost { overlay, root });
         assert_eq!(names(&net, 1, overlay), listed);
     }
@@ -292,8 +212,8 @@ fn first_sender_replaces_the_root_when_its_connection_closes() {
 }
 
 #[test]
-fn version_with_signatures_reopens_the_relay_and_excludes_old_nodes() {
-    let (mut net, overlay) = net_with_source_and_sink(3);
+fn version_with_signatures_reopens_the_relay() {
+    let (mut net, _) = net_with_source_and_sink(3);
     let mut second = spec("a", 2);
     second
         .delivery
@@ -317,7 +237,4 @@ fn version_with_signatures_reopens_the_relay_and_excludes_old_nodes() {
         });
         assert_eq!((policies, ended(&net, at)), (vec![false, true], vec![]));
     }
-    old_join(&mut net, 2, overlay, Role::Sink);
-    let members = net.machine(node(0)).members(overlay);
-    assert!(members.iter().all(|it| it.contact.id != node(2)));
 }

@@ -5,7 +5,7 @@ use std::{cell::RefCell, rc::Rc};
 use opus_core::{Hint, HomeRouter};
 
 use super::*;
-use crate::{Programs, wire::JoinRequest};
+use crate::wire::JoinRequest;
 
 fn homes(nodes: u32) -> Net<Site> {
     let mut net = net(nodes);
@@ -52,7 +52,7 @@ fn forge_join(net: &mut Net<Site>, overlay: OverlayId, role: Role) {
         generation: u64::MAX,
         uplink: None,
         stranded: false,
-        programs: Some(Programs::default()),
+        programs: declared(role),
         permit: None,
         is_proxied: true,
     };
@@ -79,7 +79,7 @@ fn homes_join_without_a_connection_to_the_root() {
 }
 
 #[test]
-fn root_of_an_earlier_release_is_asked_directly() {
+fn root_without_a_router_is_asked_directly() {
     let (mut net, overlay) = town(3, Hint::default());
 
     subscribe(&mut net, 2);
