@@ -159,9 +159,11 @@ impl Site {
                 hash,
             } => {
                 let differs = more && hash.is_none_or(|hash| hash != ctx.directory.hash());
-                sync::on_digest(ctx, now, from, &entries, differs);
+                sync::on_digest(ctx, from, &entries, differs);
             }
             Message::Pull { items, after } => sync::on_pull(ctx, from, &items, after),
+            Message::Refresh { overlay } => sync::on_refresh(ctx, from, overlay),
+            Message::Refreshed => ctx.directory.refreshes.on_reply(now, from),
             Message::Have { signed, root } => {
                 if let Some(change) = sync::on_spec(ctx, from, signed.as_ref(), root.as_ref()) {
                     self.on_spec_change(now, change);
@@ -204,7 +206,12 @@ impl Site {
                 former,
                 ..
             } => self.on_answer(now, from, overlay, held, former),
-            Message::Join(join) => joins::on_join(self, now, from, join),
+            Message::Join(join) | Message::JoinVia(join) if join.contact.id != from => {
+                ctx.penalise(from, Offence::Forged);
+            }
+            Message::Join(join) => joins::on_join(self, now, join),
+            Message::JoinVia(join) => proxy::pass_join(self, now, join),
+            Message::JoinFor(join) => joins::on_proxied_join(self, now, from, join),
             Message::Welcome(welcome) => joins::on_welcome(self, now, from, welcome),
             Message::Refuse {
                 overlay,

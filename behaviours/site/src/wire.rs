@@ -3,7 +3,6 @@
 use opus_apps::{Permit, SignedApp};
 use opus_core::{Contact, Limits, Malformed, NodeId, OverlayId, Wire};
 use opus_model::Position;
-use opus_overlay::Rate;
 use opus_probe::state::LinkStates;
 use opus_relay::FlowId;
 use serde::{Deserialize, Serialize};
@@ -11,11 +10,13 @@ use serde_bytes::{ByteArray, ByteBuf};
 
 pub(crate) use self::programs::is_valid_name;
 pub use self::{
+    join::{FormerSource, JoinRefusal, JoinRequest, ProxiedWelcome, Welcome},
     member::{Edition, MemberRow, MemberState, Role, Uplink},
     programs::{Census, Program, Programs, SenderRow},
 };
 use crate::routes::RouteMessage;
 
+mod join;
 mod member;
 mod programs;
 
@@ -67,6 +68,13 @@ pub enum Message {
         /// The last overlay of the page, if more follow.
         after: Option<OverlayId>,
     },
+    /// Requests one application, followed by `Refreshed`.
+    Refresh {
+        /// Its overlay.
+        overlay: OverlayId,
+    },
+    /// Ends the reply to `Refresh`, even if the sender lacks the application.
+    Refreshed,
     /// The spec and/or root announcement of one application. Sent in reply to a pull, and after a
     /// change.
     Have {
@@ -105,6 +113,10 @@ pub enum Message {
     },
     /// To the root: requests admission to the overlay.
     Join(JoinRequest),
+    /// To a proxy: asks it to pass the sender's join to the root.
+    JoinVia(JoinRequest),
+    /// From a proxy to the root: another node's join.
+    JoinFor(JoinRequest),
     /// From the root: admits the receiver.
     Welcome(Welcome),
     /// Refuses a `Join`.
@@ -224,85 +236,6 @@ pub enum Message {
     },
 }
 
-/// A request for admission to an overlay.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct JoinRequest {
-    /// The overlay.
-    pub overlay: OverlayId,
-    /// The sender's role.
-    pub role: Role,
-    /// The sender's id and address.
-    pub contact: Contact,
-    /// Increases with each attachment to the tree.
-    pub generation: u64,
-    /// The sender's restrictions, if it has any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub uplink: Option<Uplink>,
-    /// The sender is a member already, but finds no free child slot.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub stranded: bool,
-    /// The sender's programs.
-    #[serde(rename = "p")]
-    pub programs: Programs,
-    /// The sender's permit, if the spec requires one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub permit: Option<Box<Permit>>,
-    /// Whether the join travels through a proxy. One of an earlier release refuses it.
-    #[serde(rename = "x", default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_proxied: bool,
-    /// From a proxy: the joining node. `contact` is then the proxy, because a root of an earlier
-    /// release would ban it for any other.
-    #[serde(rename = "m", default, skip_serializing_if = "Option::is_none")]
-    pub member: Option<Contact>,
-}
-
-/// The root's reply to an accepted [`JoinRequest`].
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Welcome {
-    /// The overlay.
-    pub overlay: OverlayId,
-    /// Generation of the `Join` that this answers.
-    pub generation: u64,
-    /// The root's epoch.
-    pub epoch: u64,
-    /// Key of the frame tags.
-    pub key: ByteArray<32>,
-    /// A random sample of members, at most `SAMPLE_MAX`.
-    pub members: Vec<Contact>,
-    /// The rate that the root announces, if a member has restrictions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rate: Option<Rate>,
-    /// Indices of the receiver's programs that may send.
-    #[serde(rename = "a", default, skip_serializing_if = "Vec::is_empty")]
-    pub accepted: Vec<u16>,
-    /// The previous source, while its frames are kept.
-    #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
-    pub former: Option<FormerSource>,
-    /// Present in the reply to a join that came through a proxy.
-    #[serde(rename = "x", default, skip_serializing_if = "Option::is_none")]
-    pub proxied: Option<ProxiedWelcome>,
-}
-
-/// The part of a [`Welcome`] that travels through a proxy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProxiedWelcome {
-    /// The admitted node.
-    #[serde(rename = "m")]
-    pub member: NodeId,
-    /// Whether the overlay is still small enough for that node to connect to the root.
-    #[serde(rename = "c")]
-    pub may_connect: bool,
-}
-
-/// The previous source of a complete application, whose node still keeps its frames.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FormerSource {
-    /// Its node.
-    pub source: NodeId,
-    /// Key of its frame tags.
-    pub key: ByteArray<32>,
-}
-
 /// The assignment of a relay node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enlistment {
@@ -353,17 +286,6 @@ pub struct RootAnnouncement {
 /// Sort key of root announcements: epoch, root, withdrawal flag and revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Rank(pub u64, pub NodeId, pub bool, pub u32);
-
-/// The reason why a `Join` was refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum JoinRefusal {
-    /// The node does not root this overlay.
-    NotRoot,
-    /// The root's roster is full.
-    Full,
-    /// The application is unicast and already has its sink.
-    Taken,
-}
 
 impl RootAnnouncement {
     /// The root's count of starts.
@@ -418,12 +340,15 @@ impl Message {
                     .expect("validation limits the list to CARRIED_MAX")
             }
             // One peer must not use up a proxy's allowance at the root.
-            Self::Join(join) if join.is_proxied && join.member.is_none() => 16,
+            Self::JoinVia(_) => 16,
+            Self::Refresh { .. } => 2,
             Self::Digest { .. }
             | Self::Have { .. }
             | Self::Ask { .. }
             | Self::Answer { .. }
+            | Self::Refreshed
             | Self::Join(_)
+            | Self::JoinFor(_)
             | Self::Welcome(_)
             | Self::Refuse { .. }
             | Self::Report { .. }
@@ -463,15 +388,16 @@ impl Wire for Message {
                 root.as_ref().map_or(Ok(()), RootAnnouncement::check)
             }
             // `Links`, `Install` and `Installed` are clamped when they are unpacked.
-            Self::Ask { .. }
+            Self::Refresh { .. }
+            | Self::Refreshed
+            | Self::Ask { .. }
             | Self::Answer { .. }
             | Self::Lost { .. }
             | Self::Links { .. }
             | Self::Install { .. }
             | Self::Installed { .. } => Ok(()),
-            Self::Join(join) => {
+            Self::Join(join) | Self::JoinVia(join) | Self::JoinFor(join) => {
                 join.programs.check()?;
-                join.member.as_ref().map_or(Ok(()), Contact::check)?;
                 join.contact.check()
             }
             Self::Welcome(welcome) => {

@@ -1,7 +1,4 @@
 //! A *refresh* asks a few peers for their spec of one application, and counts their replies.
-//!
-//! A peer that lacks the spec would not reply. The request therefore also pulls the digest page
-//! after the last possible overlay. Every release sends that empty page, behind the spec.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -50,7 +47,7 @@ impl Refreshes {
     }
 
     /// Replies have no id, but arrive in order.
-    pub(super) fn on_reply(&mut self, now: Time, peer: NodeId) {
+    pub(crate) fn on_reply(&mut self, now: Time, peer: NodeId) {
         let oldest = self.0.iter_mut().find(|request| {
             request.peer == peer
                 && !request.is_answered

@@ -114,13 +114,7 @@ fn refresh(ctx: &mut Ctx, now: Time, id: u64, overlay: OverlayId) {
 
     for peer in peers.into_iter().take(REFRESH_PEERS) {
         ctx.directory.refreshes.on_request(now, id, peer);
-        ctx.send_bulk(
-            peer,
-            Message::Pull {
-                items: vec![overlay],
-                after: Some(OverlayId(u64::MAX)),
-            },
-        );
+        ctx.send_bulk(peer, Message::Refresh { overlay });
     }
 }
 
@@ -260,17 +254,7 @@ pub(crate) fn on_timer(ctx: &mut Ctx, now: Time) {
     ctx.timers.set(Timer::Sync, now + interval);
 }
 
-pub(crate) fn on_digest(
-    ctx: &mut Ctx,
-    now: Time,
-    from: NodeId,
-    entries: &[DigestEntry],
-    more: bool,
-) {
-    if entries.is_empty() {
-        ctx.directory.refreshes.on_reply(now, from);
-    }
-
+pub(crate) fn on_digest(ctx: &mut Ctx, from: NodeId, entries: &[DigestEntry], more: bool) {
     let items = ctx.directory.outdated(entries);
     let after = entries.last().map(|entry| entry.overlay).filter(|_| more);
     if !items.is_empty() || after.is_some() {
@@ -287,6 +271,11 @@ pub(crate) fn on_pull(ctx: &mut Ctx, from: NodeId, items: &[OverlayId], after: O
     if after.is_some() {
         send_page(ctx, from, after);
     }
+}
+
+pub(crate) fn on_refresh(ctx: &mut Ctx, from: NodeId, overlay: OverlayId) {
+    on_pull(ctx, from, &[overlay], None);
+    ctx.send_bulk(from, Message::Refreshed);
 }
 
 fn send_page(ctx: &mut Ctx, peer: NodeId, after: Option<OverlayId>) {

@@ -37,8 +37,6 @@ fn helpers(net: &mut Net<Help>, at: u32, helpers: &[u32]) {
 
 fn call(root: u32) -> HelpRequest {
     HelpRequest {
-        group_epoch: None,
-        signed_epoch: None,
         is_dialable: false,
         overlay: OVERLAY,
         root: Contact::bare(node(root)),
@@ -182,23 +180,4 @@ fn rejects_long_lists() {
     full.root = full.members.pop().unwrap();
     let full = Message::Ask { call: full.into() };
     assert_eq!(read(&full), Ok(full));
-}
-
-#[test]
-fn reliable_groups_and_signed_overlays_hide_from_old_helpers() {
-    let plain = call(3);
-    assert_eq!(plain.clone().masked(), plain);
-    let group = HelpRequest {
-        group_epoch: Some(plain.epoch),
-        ..plain.clone()
-    };
-    let signed = HelpRequest {
-        signed_epoch: Some(plain.epoch),
-        ..plain
-    };
-    for request in [group, signed] {
-        let sent = request.clone().masked();
-        assert!(sent.root.id != request.root.id && sent.epoch == 0);
-        assert_eq!(sent.unmasked(), request);
-    }
 }

@@ -48,41 +48,9 @@ pub struct HelpRequest {
     pub key: ByteArray<32>,
     /// Some members, at most `MEMBERS_MAX`.
     pub members: Vec<Contact>,
-    /// For reliable groups: a copy of the epoch. Its presence marks a request that is masked on the
-    /// wire, see `masked`.
-    #[serde(rename = "g", default, skip_serializing_if = "Option::is_none")]
-    pub group_epoch: Option<u64>,
-    /// Replaces `group_epoch` if frames are signed, which still fewer releases can carry.
-    #[serde(rename = "s", default, skip_serializing_if = "Option::is_none")]
-    pub signed_epoch: Option<u64>,
     /// Whether any member could be the sender's parent, so that it needs no place as a guest.
     #[serde(rename = "d", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_dialable: bool,
-}
-
-impl HelpRequest {
-    /// Returns the request as it is sent. Earlier releases cannot forward a reliable group, so its
-    /// root is inverted and its epoch is 0. They then refuse because they know another root.
-    pub(super) fn masked(mut self) -> Self {
-        if self.masked_epoch().is_some() {
-            self.root.id.0 = self.root.id.0.map(|byte| !byte);
-            self.epoch = 0;
-        }
-        self
-    }
-
-    fn masked_epoch(&self) -> Option<u64> {
-        self.group_epoch.or(self.signed_epoch)
-    }
-
-    /// Reverses [`Self::masked`].
-    pub(super) fn unmasked(self) -> Self {
-        let epoch = self.masked_epoch().unwrap_or(self.epoch);
-        Self {
-            epoch,
-            ..self.masked()
-        }
-    }
 }
 
 /// The reason why a node refuses to help.
@@ -122,7 +90,7 @@ impl Wire for Message {
     fn check(&mut self) -> Result<(), Malformed> {
         match self {
             Self::Ask { call } => {
-                if call.epoch.max(call.masked_epoch().unwrap_or(0)) > EPOCH_MAX {
+                if call.epoch > EPOCH_MAX {
                     return Err(Malformed::Invalid("epoch too high"));
                 }
                 call.root.check()?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use opus_core::{NodeId, Offence, OverlayId, Time};
+use opus_core::{NodeId, OverlayId, Time};
 use opus_overlay::Rate;
 
 use super::{Site, holding, proxy, senders};
@@ -18,20 +18,9 @@ use crate::{
 const RATE_PER_JOIN_MEMBERS_MAX: usize = 256;
 
 /// Handles a join from a node that believes this node to be the root.
-pub(super) fn on_join(site: &mut Site, now: Time, from: NodeId, mut join: JoinRequest) {
-    let overlay = join.overlay;
-    if join.contact.id != from {
-        site.ctx.penalise(from, Offence::Forged);
-        return;
-    }
-    if join.is_proxied {
-        return match join.member.take() {
-            Some(contact) => on_proxied_join(site, now, from, JoinRequest { contact, ..join }),
-            None => proxy::pass_join(site, now, join),
-        };
-    }
-
-    match admit(site, now, join) {
+pub(super) fn on_join(site: &mut Site, now: Time, join: JoinRequest) {
+    let (overlay, from) = (join.overlay, join.contact.id);
+    match admit(site, now, join, false) {
         Ok(welcome) => {
             site.ctx.send(from, welcome);
             site.if_member(overlay, |membership, ctx| {
@@ -55,9 +44,9 @@ pub(super) fn on_join(site: &mut Site, now: Time, from: NodeId, mut join: JoinRe
 }
 
 /// Answers a join that `proxy` has passed on. The member gets the census from its parent.
-fn on_proxied_join(site: &mut Site, now: Time, proxy: NodeId, join: JoinRequest) {
+pub(super) fn on_proxied_join(site: &mut Site, now: Time, proxy: NodeId, join: JoinRequest) {
     let (overlay, member) = (join.overlay, Some(join.contact.id));
-    let reply = admit(site, now, join).unwrap_or_else(|why| Message::Refuse {
+    let reply = admit(site, now, join, true).unwrap_or_else(|why| Message::Refuse {
         overlay,
         why,
         root: None,
@@ -66,14 +55,19 @@ fn on_proxied_join(site: &mut Site, now: Time, proxy: NodeId, join: JoinRequest)
     site.ctx.send(proxy, reply);
 }
 
-fn admit(site: &mut Site, now: Time, join: JoinRequest) -> Result<Message, JoinRefusal> {
+fn admit(
+    site: &mut Site,
+    now: Time,
+    join: JoinRequest,
+    is_proxied: bool,
+) -> Result<Message, JoinRefusal> {
     let overlay = join.overlay;
     holding::on_tree_needed(site, now, overlay);
     let membership = site
         .memberships
         .get_mut(overlay)
         .ok_or(JoinRefusal::NotRoot)?;
-    let mut welcome = membership.admit(&mut site.ctx, now, join)?;
+    let mut welcome = membership.admit(&mut site.ctx, now, join, is_proxied)?;
     if membership.root.roster.len() <= RATE_PER_JOIN_MEMBERS_MAX {
         site.upload.review_rate(&mut site.ctx, now, membership);
         site.divide_uplink();

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use opus_core::{Bucket, Contact, NodeId, OverlayId, Time};
+use opus_core::{Bucket, NodeId, OverlayId, Time};
 
 use super::Site;
 use crate::wire::{JoinRefusal, JoinRequest, Message};
@@ -32,9 +32,8 @@ impl JoinProxy {
 }
 
 /// Passes a receiver's own join to the root.
-pub(super) fn pass_join(site: &mut Site, now: Time, mut join: JoinRequest) {
+pub(super) fn pass_join(site: &mut Site, now: Time, join: JoinRequest) {
     let overlay = join.overlay;
-    // A root of an earlier release would admit this node instead, but its hint has no mark.
     let root = site.other_root(overlay).map(|known| known.root.clone());
     let Some(root) = root.filter(|root| root.is_behind_router() && site.ctx.carries(overlay))
     else {
@@ -52,11 +51,7 @@ pub(super) fn pass_join(site: &mut Site, now: Time, mut join: JoinRequest) {
     }
 
     if site.ctx.is_connected(root.id) {
-        join.member = Some(std::mem::replace(
-            &mut join.contact,
-            Contact::bare(site.ctx.me.id),
-        ));
-        site.ctx.send(root.id, Message::Join(join));
+        site.ctx.send(root.id, Message::JoinFor(join));
     } else {
         // The measurement opens a connection for the receiver's next join.
         site.measurements

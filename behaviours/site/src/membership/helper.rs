@@ -8,7 +8,6 @@
 
 use std::time::Duration;
 
-use opus_apps::Spec;
 use opus_core::{Contact, NodeId, OverlayId, Time};
 
 use super::{Membership, Phase};
@@ -116,19 +115,12 @@ impl Membership {
             }
             Phase::Waiting | Phase::Joining { .. } => return,
         };
-        let is_group = ctx
-            .directory
-            .spec(self.overlay)
-            .is_some_and(Spec::is_reliable_group);
-        let is_signed = ctx.directory.is_signed(self.overlay);
         let call = HelpRequest {
             overlay: self.overlay,
             root,
             epoch,
             key: key.into(),
             members,
-            group_epoch: (is_group && !is_signed).then_some(epoch),
-            signed_epoch: is_signed.then_some(epoch),
             is_dialable: !ctx.me.is_behind_router(),
         };
         self.helper_search.request(ctx, call);

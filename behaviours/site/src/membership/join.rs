@@ -148,7 +148,7 @@ impl Membership {
             self.registration.route = JoinRoute::Proxy(proxy);
         }
 
-        let join = Message::Join(JoinRequest {
+        let join = JoinRequest {
             overlay: self.overlay,
             role: self.role(),
             contact: ctx.me.clone(),
@@ -160,10 +160,11 @@ impl Membership {
                 .access
                 .own_permit(&ctx.directory, self.overlay)
                 .map(Box::new),
-            is_proxied: proxy.is_some(),
-            member: None,
-        });
-        ctx.send(proxy.unwrap_or(root), join);
+        };
+        match proxy {
+            Some(proxy) => ctx.send(proxy, Message::JoinVia(join)),
+            None => ctx.send(root, Message::Join(join)),
+        }
     }
 
     /// Returns to the joining phase after a change of role, keeping the edges. Returns `false` if
@@ -238,11 +239,12 @@ impl Membership {
         ctx: &mut Ctx,
         now: Time,
         mut join: JoinRequest,
+        is_proxied: bool,
     ) -> Result<Welcome, JoinRefusal> {
         let (&Phase::Rooted { epoch, .. }, Some(key)) = (&self.phase, self.key()) else {
             return Err(JoinRefusal::NotRoot);
         };
-        if join.is_proxied && !self.accepts_proxied(ctx, &join) {
+        if is_proxied && !self.accepts_proxied(ctx, &join) {
             return Err(JoinRefusal::Full);
         }
         let (id, generation, permit) = (join.contact.id, join.generation, join.permit.as_deref());
@@ -263,7 +265,7 @@ impl Membership {
             .enter(join.contact, role, generation, now)
             .ok_or(JoinRefusal::Full)?;
         roster.set_uplink(now, id, join.uplink, join.stranded);
-        roster.set_proxied(id, join.is_proxied);
+        roster.set_proxied(id, is_proxied);
         let was_idle = roster.get(id).map(RosterEntry::is_idle);
         let is_sender = |spec: &&Spec| spec.is_reliable_group() && ctx.may_send(self.overlay, id);
         if let Some(spec) = spec.filter(is_sender) {
@@ -278,7 +280,7 @@ impl Membership {
             // A report must not restore the previous sink next to the new one.
             roster.forget_missing();
         }
-        let proxied = join.is_proxied.then(|| ProxiedWelcome {
+        let proxied = is_proxied.then(|| ProxiedWelcome {
             member: id,
             may_connect: roster.len() <= ctx.config.cap.into(),
         });

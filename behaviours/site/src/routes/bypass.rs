@@ -8,8 +8,6 @@ use std::time::Duration;
 
 use opus_core::{NodeId, Time};
 
-use super::wire::Cursor;
-
 /// Time for the agent's list. A first lookup waits 2 s, which leaves 1 s to reach the root.
 pub(super) const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for the witness's reply, including a dial, and the minimum interval between requests.
@@ -20,10 +18,6 @@ pub(super) const CIRCUIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Lookups per second below which no witness is needed: 15 s after a single lookup.
 pub(super) const LOOKUPS_MIN: f32 = 1e-3;
-/// The request to a witness: the empty page after the last node, which released nodes can decode.
-pub(super) const WITNESS_CURSOR: Cursor = Cursor {
-    after: Some(NodeId([u8::MAX; 32])),
-};
 
 /// The state of these checks for one service.
 #[derive(Debug, Default)]

@@ -309,8 +309,8 @@ impl Hosted {
         ports.filter_map(|(index, (port, _))| (!self.down.contains(&index)).then_some(*port))
     }
 
-    /// The ports for readers that combine each with all addresses of the node: older nodes, and
-    /// those that use Kademlia.
+    /// The ports for readers that combine each with all addresses of the node: those that use
+    /// Kademlia.
     fn open_ports(&self, node: &NodeAddresses) -> Vec<Port> {
         if let Exposure::Untested(ports) = &self.spec.exposure {
             return ports.clone();

@@ -19,7 +19,7 @@ pub struct Offer {
     /// Its capacity, in a unit that the replicas of the service share.
     pub capacity: Option<u64>,
     /// The URL at which clients reach it: at most 255 printable ASCII characters. Its syntax is
-    /// unchecked here, so that a later version can accept more.
+    /// unchecked here.
     pub url: Option<String>,
 }
 

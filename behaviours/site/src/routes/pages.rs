@@ -1,16 +1,13 @@
 //! The list of all replicas, which a node reads from the root page by page.
 //!
-//! A request is a `Find` with a cursor, so the root keeps no state for it. An older root takes it
-//! for a subscription, and sends no page.
+//! A request is a `Find` with a cursor, so the root keeps no state for it.
 
 use std::time::Duration;
 
 use opus_core::{NodeId, OverlayId, Time};
 
 use super::{
-    bypass::WITNESS_CURSOR,
     replica::Replica,
-    route::ServiceRoute,
     router::Router,
     wire::{Cursor, Page, RouteMessage},
 };
@@ -50,22 +47,15 @@ impl Router<'_> {
         }
     }
 
-    /// Replies with a page, as the root or as a witness.
+    /// At the root: replies with a page.
     pub(super) fn on_page_request(&mut self, from: NodeId, overlay: OverlayId, cursor: Cursor) {
-        let after = cursor.after;
-        let route = self.services.routes.get(&overlay);
-        let found = if cursor == WITNESS_CURSOR {
-            let is_serving = self.services.replicas.contains_key(&overlay);
-            is_serving.then_some((Vec::new(), Page { after, next: None }))
-        } else {
-            route
-                .filter(|_| self.is_root(overlay))
-                .map(|it| it.page(after))
-        };
-        if let Some((replicas, page)) = found {
+        if self.is_root(overlay)
+            && let Some(route) = self.services.routes.get(&overlay)
+        {
+            let (replicas, page) = route.page(cursor.after);
             let reply = RouteMessage::Found {
                 replicas,
-                need: route.map_or(0.0, ServiceRoute::need),
+                need: route.need(),
                 settled: false,
                 page: Some(page),
             };
@@ -81,13 +71,11 @@ impl Router<'_> {
         mut replicas: Vec<Replica>,
         page: Page,
     ) {
-        let Some(route) = self.services.routes.get_mut(&overlay) else {
+        let Some(route) = self.services.routes.get(&overlay) else {
             return;
         };
         let advances = page.next.is_none() || page.next > page.after;
-        if page.after == WITNESS_CURSOR.after {
-            route.agent.awaits_witness &= route.agent.witness != Some(from);
-        } else if advances && route.dialled == Some(from) {
+        if advances && route.dialled == Some(from) {
             replicas.retain(|replica| self.verify(overlay, replica));
             self.emit_page(overlay, replicas, page);
         }

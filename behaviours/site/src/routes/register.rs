@@ -64,11 +64,7 @@ impl Router<'_> {
     pub(super) fn verify(&mut self, overlay: OverlayId, replica: &Replica) -> bool {
         let (node, proof) = (replica.contact.id, replica.proof.as_deref());
         let (access, directory) = (&mut self.ctx.access, &self.ctx.directory);
-        let offers_proof = replica.offers_proof.as_deref();
         access.verify_replica(directory, overlay, node, &replica.statement(), proof)
-            && replica.offers_statement().is_none_or(|statement| {
-                access.verify_replica(directory, overlay, node, &statement, offers_proof)
-            })
     }
 
     /// Sends the status of the local replica, if there is one, to the root.
@@ -111,9 +107,7 @@ impl Router<'_> {
         };
         let mut replica = Replica::new(self.ctx.me.clone(), self.ctx.position, &local.status);
         let (access, directory) = (&self.ctx.access, &self.ctx.directory);
-        let prove = |statement: &[u8]| access.prove_replica(directory, overlay, statement);
-        replica.proof = prove(&replica.statement());
-        replica.offers_proof = replica.offers_statement().and_then(|it| prove(&it));
+        replica.proof = access.prove_replica(directory, overlay, &replica.statement());
         let rate = local.status.served;
         local.has_new_load = false;
         // The root treats the connection as proof that the replica is alive.

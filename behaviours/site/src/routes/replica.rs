@@ -17,9 +17,6 @@ pub const REPLICAS_MAX: usize = 16;
 const LIST_BYTES_MAX: usize = 12_000;
 /// Minimum pull. A saturated replica keeps a few clients, because its report may be outdated.
 pub(super) const PULL_MIN: f32 = 0.005;
-/// The highest pull on the wire in a sampled list. No other list has this value, so it still marks
-/// the list after an older node has dropped the fields that it does not know.
-const SAMPLED_PULL_MAX: u16 = u16::MAX - 1;
 /// Maximum number of ports of a replica, which is the most that a program may register.
 pub const PORTS_MAX: usize = 16;
 /// Maximum number of slots of a replica. No node offers this many.
@@ -97,18 +94,15 @@ pub struct Replica {
     /// In a sampled list (`sample.rs`): the part of `pull` that is due to load balancing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) balance: Option<u16>,
-    /// The addresses at which they accept clients. Older nodes omit it and drop it.
+    /// The addresses at which they accept clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listing: Option<Listing>,
     /// The node's permit and its signature of [`Self::statement`], if the spec requires them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) proof: Option<Box<Proof>>,
-    /// The capacities and URLs that they state. Older nodes omit it and drop it.
+    /// The capacities and URLs that they state.
     #[serde(default, skip_serializing_if = "Offers::is_empty")]
     pub offers: Offers,
-    /// Like `proof`, for [`Self::offers_statement`]. Older nodes still verify `proof` without it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) offers_proof: Option<Box<Proof>>,
 }
 
 impl Replica {
@@ -127,7 +121,6 @@ impl Replica {
             proof: None,
             balance: None,
             offers: serving.offers.clone(),
-            offers_proof: None,
         }
     }
 
@@ -141,16 +134,11 @@ impl Replica {
         f32::from(self.balance.unwrap_or(self.pull)) / f32::from(u16::MAX)
     }
 
-    /// Returns whether an older node has dropped the offers of the list that has this entry.
-    pub(super) const fn shows_dropped_offers(&self) -> bool {
-        self.balance.is_none() && self.pull == SAMPLED_PULL_MAX
-    }
-
     /// Returns the entry for a sampled list, with the whole weight factor, 0 to 1.
     pub(super) fn with_factor(&self, factor: f32) -> Self {
         Self {
             balance: Some(self.balance.unwrap_or(self.pull)),
-            pull: to_fixed_point(factor, SAMPLED_PULL_MAX),
+            pull: to_fixed_point(factor, u16::MAX),
             ..self.clone()
         }
     }
@@ -166,8 +154,7 @@ impl Replica {
     }
 
     pub(super) fn set_pull(&mut self, pull: f32) {
-        let pull = to_fixed_point(pull, u16::MAX);
-        (self.pull, self.balance) = (pull + u16::from(pull == SAMPLED_PULL_MAX), None);
+        (self.pull, self.balance) = (to_fixed_point(pull, u16::MAX), None);
     }
 
     /// Returns the slots, where a replica that its owner runs counts as one.
@@ -186,14 +173,7 @@ impl Replica {
 
     /// Returns the signed part: all that determines where clients connect.
     pub(super) fn statement(&self) -> Vec<u8> {
-        codec::encode(&(&self.contact, &self.ports, &self.listing))
-    }
-
-    /// Returns the second signed part, if there are offers. Its first item sets it apart from a
-    /// [`Self::statement`].
-    pub(super) fn offers_statement(&self) -> Option<Vec<u8>> {
-        let statement = || codec::encode(&("offers", &self.contact, &self.offers));
-        (!self.offers.is_empty()).then(statement)
+        codec::encode(&(&self.contact, &self.ports, &self.listing, &self.offers))
     }
 
     /// Rejects or clamps invalid values from a peer.
@@ -205,8 +185,6 @@ impl Replica {
         if self.listing.as_ref().is_some_and(|it| it.ports().is_none()) {
             return Err(Malformed::Invalid("invalid listing of addresses"));
         }
-        // The size of a list is checked only if it has offers.
-        self.offers_proof.take_if(|_| self.offers.is_empty());
         self.place = self.place.map(Position::clamped);
         self.slots = self.slots.min(SLOTS_MAX);
         self.load = self.load.map(|load| load.min(FULL));
@@ -335,13 +313,6 @@ mod tests {
         assert!((shares(&both, 80)[0] - 0.5).abs() < 0.01);
         let large = [replica(1, 1, 3, None), replica(2, 1, 1, None)];
         assert!((shares(&large, 80)[0] - 0.75).abs() < 0.01);
-    }
-
-    #[test]
-    fn balancing_never_sets_the_mark_of_a_sampled_list() {
-        let mut replica = replica(1, 1, 1, None);
-        replica.set_pull(f32::from(SAMPLED_PULL_MAX) / f32::from(u16::MAX));
-        assert!(!replica.shows_dropped_offers());
     }
 
     #[test]

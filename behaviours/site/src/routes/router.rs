@@ -120,6 +120,8 @@ impl<'a> Router<'a> {
                 settled,
                 page: None,
             } => self.on_list(now, from, overlay, replicas, (need, settled)),
+            RouteMessage::Check => self.on_check(from, overlay),
+            RouteMessage::Confirm => self.on_confirmation(from, overlay),
             RouteMessage::Meet { replica, guest } => {
                 self.on_dial_back_request(now, from, overlay, replica, guest);
             }
@@ -135,7 +137,7 @@ impl<'a> Router<'a> {
             } else if interest == Interest::Route {
                 self.subscribe_upstream(now, overlay);
             } else if interest == Interest::Witness {
-                self.ask_witness(peer, overlay);
+                self.send(peer, overlay, RouteMessage::Check);
             }
         }
     }

@@ -10,7 +10,7 @@
 //! listed keeps its expected share of the clients. Source: Duffield, Lund and Thorup 2007,
 //! "Priority sampling for estimation of arbitrary subset sums".
 //!
-//! Both factors become part of the entry's pull, so older nodes follow them too.
+//! Both factors become part of the entry's pull.
 
 use std::time::Duration;
 

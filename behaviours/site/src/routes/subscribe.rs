@@ -7,7 +7,7 @@ use opus_core::{NodeId, OverlayId, Time};
 use opus_model::Position;
 
 use super::{
-    bypass::{CIRCUIT_TIMEOUT, LOOKUPS_MIN, WITNESS_CURSOR, WITNESS_TIMEOUT},
+    bypass::{CIRCUIT_TIMEOUT, LOOKUPS_MIN, WITNESS_TIMEOUT},
     holders,
     replica::Replica,
     router::{Router, SETTLE_TIME},
@@ -147,7 +147,6 @@ impl Router<'_> {
         }
         let listed = replicas.len();
         replicas.retain(|replica| self.verify(overlay, replica));
-        let lacks_offers = replicas.iter().any(Replica::shows_dropped_offers);
         let Some(route) = self.services.routes.get_mut(&overlay) else {
             return;
         };
@@ -156,8 +155,7 @@ impl Router<'_> {
         let is_from_root = root.is_some_and(|it| it.root.id == from);
         let is_from_agent = root.is_some() && !is_from_root;
         let is_known = |new: &Replica| route.replicas().any(|it| it.contact.id == new.contact.id);
-        // An older agent drops proofs and offers. The root of such a list is not older.
-        let is_incomplete = is_from_agent && (replicas.len() < listed || lacks_offers);
+        let is_incomplete = is_from_agent && replicas.len() < listed;
         let differs = is_incomplete || (route.has_cache() && !replicas.iter().any(is_known));
         if is_from_root {
             route.agent.root_list_until = now + ROOT_LIST_TIME;
@@ -308,17 +306,21 @@ impl Router<'_> {
             .set_earliest(Timer::Bypass, route.agent.witness_due);
         self.ctx.want(&witness, overlay, Interest::Witness);
         if self.ctx.is_connected(witness.id) {
-            self.ask_witness(witness.id, overlay);
+            self.send(witness.id, overlay, RouteMessage::Check);
         }
     }
 
-    pub(super) fn ask_witness(&mut self, witness: NodeId, overlay: OverlayId) {
-        let request = RouteMessage::Find {
-            place: None,
-            asks: 0.0,
-            page: Some(WITNESS_CURSOR),
-        };
-        self.send(witness, overlay, request);
+    /// As a witness: confirms that this node serves.
+    pub(super) fn on_check(&mut self, from: NodeId, overlay: OverlayId) {
+        if self.services.replicas.contains_key(&overlay) {
+            self.send(from, overlay, RouteMessage::Confirm);
+        }
+    }
+
+    pub(super) fn on_confirmation(&mut self, from: NodeId, overlay: OverlayId) {
+        if let Some(route) = self.services.routes.get_mut(&overlay) {
+            route.agent.awaits_witness &= route.agent.witness != Some(from);
+        }
     }
 
     pub(super) fn release_witness(&mut self, overlay: OverlayId) {

@@ -105,7 +105,7 @@ fn found(replicas: Vec<Replica>) -> Message {
 #[test]
 fn agent_can_neither_redirect_nor_hide_by_altering_entries() {
     let alterations: [fn(&mut Replica); 6] = [
-        |replica| replica.offers_proof = None,
+        |replica| replica.offers = Offers::default(),
         |replica| replica.offers = offers("https://example.com"),
         |replica| replica.proof = None,
         |replica| replica.listing = Some(listing(&[[203, 0, 113, 1].into()])),
@@ -116,6 +116,7 @@ fn agent_can_neither_redirect_nor_hide_by_altering_entries() {
         let mut net = service();
         let genuine = lists(&net).pop().unwrap();
         assert_eq!(genuine.len(), 1);
+        assert_eq!(genuine[0].offers, offers("https://example.org"));
         net.events.clear();
         let mut altered = genuine.clone();
         alter(&mut altered[0]);
@@ -125,25 +126,6 @@ fn agent_can_neither_redirect_nor_hide_by_altering_entries() {
         net.receive(id(CLIENT), id(AGENT), found(Vec::new()));
         assert!(lists(&net).iter().all(|list| *list == genuine));
     }
-}
-
-#[test]
-fn entry_without_offers_is_valid_and_then_fetched_from_the_root() {
-    let mut net = service();
-    let genuine = lists(&net).pop().unwrap();
-    assert_eq!(genuine[0].offers, offers("https://example.org"));
-    // The entry as an older agent forwards it.
-    let mut older = genuine[0].clone();
-    (older.offers, older.offers_proof, older.balance) = (Offers::default(), None, None);
-    let forward = |net: &mut Net<Site>| {
-        net.receive(id(CLIENT), id(AGENT), found(vec![older.clone()]));
-    };
-    net.events.clear();
-    forward(&mut net);
-    assert_eq!(lists(&net)[0], std::slice::from_ref(&older));
-    net.run_for(Duration::from_secs(5));
-    forward(&mut net);
-    assert_eq!(lists(&net).pop().unwrap(), genuine);
 }
 
 #[test]
@@ -179,12 +161,6 @@ fn longest_list_with_proofs_fits_one_message() {
         codec::decode::<Message>(&bytes, Message::LIMITS).unwrap();
     };
     fits(vec![replica.clone(); REPLICAS_MAX]);
-    // A proof for offers that do not exist must not make the root's lists too long.
-    replica.offers_proof.clone_from(&replica.proof);
-    let mut received = replica.clone();
-    received.check().unwrap();
-    assert_eq!(received.offers_proof, None);
-    fits(vec![received; REPLICAS_MAX]);
     // With offers, a list may be shorter.
     for length in 1..=255 {
         replica.offers = offers(&"a".repeat(length));

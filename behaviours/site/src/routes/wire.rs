@@ -22,7 +22,7 @@ pub enum RouteMessage {
         place: Option<Position>,
         /// Lookups per second at the sender and its subscribers.
         asks: f32,
-        /// Requests one page of the root's table instead. Older nodes ignore it.
+        /// Requests one page of the root's table instead.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         page: Option<Cursor>,
     },
@@ -38,6 +38,10 @@ pub enum RouteMessage {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         page: Option<Page>,
     },
+    /// To a replica that the agent lists: asks whether it serves.
+    Check,
+    /// Reply to `Check`, if the sender serves.
+    Confirm,
     /// Forwarded to a replica: asks it to dial a node that has clients for it but cannot dial it.
     Meet {
         /// The replica's node.
@@ -67,7 +71,7 @@ impl RouteMessage {
     /// Rejects or clamps invalid values from a peer.
     pub(crate) fn check(&mut self) -> Result<(), Malformed> {
         match self {
-            Self::Serve(None) => Ok(()),
+            Self::Serve(None) | Self::Check | Self::Confirm => Ok(()),
             Self::Meet { guest, .. } => guest.check(),
             Self::Serve(Some((replica, served))) => {
                 *served = served.map(rate);

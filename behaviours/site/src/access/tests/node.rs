@@ -159,8 +159,6 @@ pub(super) fn join(role: Role, permit: Option<Permit>) -> Message {
         generation: 1,
         uplink: None,
         stranded: false,
-        is_proxied: false,
-        member: None,
         permit: permit.map(Box::new),
         programs: declared(role),
     })

@@ -11,8 +11,6 @@ fn ask(net: &mut Net<Site>, overlay: OverlayId) {
 fn ask_from(net: &mut Net<Site>, overlay: OverlayId, from: u32, is_dialable: bool) {
     let call = HelpRequest {
         is_dialable,
-        group_epoch: None,
-        signed_epoch: None,
         overlay,
         root: Contact::bare(node(0)),
         epoch: 1,

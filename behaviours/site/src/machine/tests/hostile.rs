@@ -90,8 +90,10 @@ fn wild_replica(rng: &mut Rng) -> Replica {
 }
 
 fn wild_route_message(rng: &mut Rng) -> RouteMessage {
-    match rng.random_range(0..5) {
+    match rng.random_range(0..7) {
         0 => RouteMessage::Serve(None),
+        4 => RouteMessage::Check,
+        5 => RouteMessage::Confirm,
         3 => RouteMessage::Meet {
             replica: wild_contact(rng).id,
             guest: wild_contact(rng),
@@ -168,7 +170,13 @@ fn wild_list(rng: &mut Rng, overlay: OverlayId) -> Message {
 }
 
 fn wild_join(rng: &mut Rng, overlay: OverlayId) -> Message {
-    Message::Join(JoinRequest {
+    let kinds = [
+        Message::Join,
+        Message::Join,
+        Message::JoinVia,
+        Message::JoinFor,
+    ];
+    pick(rng, &kinds)(JoinRequest {
         permit: None,
         overlay,
         role: Role::Source,
@@ -181,8 +189,6 @@ fn wild_join(rng: &mut Rng, overlay: OverlayId) -> Message {
             is_default: rng.random(),
         }),
         stranded: rng.random(),
-        is_proxied: rng.random_bool(0.2),
-        member: rng.random_bool(0.2).then(|| wild_contact(rng)),
         programs: Programs {
             senders: fewer_than(rng, 70, wild_program),
             listens: rng.random(),
@@ -215,7 +221,7 @@ fn wild_welcome(rng: &mut Rng, overlay: OverlayId) -> Message {
 }
 
 fn wild_message(rng: &mut Rng, overlay: OverlayId, spec: &[u8]) -> Message {
-    match rng.random_range(0..14) {
+    match rng.random_range(0..16) {
         0 => wild_digest(rng, overlay),
         1 => Message::Pull {
             items: vec![overlay; rng.random_range(0..20)],
@@ -275,6 +281,8 @@ fn wild_message(rng: &mut Rng, overlay: OverlayId, spec: &[u8]) -> Message {
             overlay: OverlayId(overlay.0.wrapping_add(pick(rng, &[0, 0, 1, 300]))),
             word: wild_route_message(rng),
         },
+        13 => Message::Refresh { overlay },
+        14 => Message::Refreshed,
         _ => Message::Report {
             overlay,
             senders: wild_edition(rng),

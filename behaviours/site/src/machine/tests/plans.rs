@@ -52,8 +52,6 @@ pub(super) fn plain_join(from: u32, overlay: OverlayId, role: Role, generation: 
         programs: declared(role),
         uplink: None,
         stranded: false,
-        is_proxied: false,
-        member: None,
     })
 }
 

@@ -47,16 +47,14 @@ fn forge_join(net: &mut Net<Site>, overlay: OverlayId, role: Role) {
     let join = JoinRequest {
         overlay,
         role,
-        contact: Contact::bare(node(1)),
-        member: Some(Contact::bare(node(2))),
+        contact: Contact::bare(node(2)),
         generation: u64::MAX,
         uplink: None,
         stranded: false,
         programs: declared(role),
         permit: None,
-        is_proxied: true,
     };
-    net.receive(node(0), node(1), Message::Join(join));
+    net.receive(node(0), node(1), Message::JoinFor(join));
     net.run_for(Duration::from_millis(500));
 }
 
