@@ -11,22 +11,17 @@
 //! | receiver | its permit, in the join | the root refuses it |
 //! | client of a private service | its permit, on request | the replica's node refuses it |
 //!
-//! Evidence travels in optional fields, which nodes of earlier releases drop. A node then requests
-//! it over the protocol `permit` ([`Exchange`]) from the root, or from the node that it concerns.
+//! Evidence is missing if a list had no room for it, a permit was renewed, or a peer has removed
+//! it. A node then requests it over the protocol `permit` ([`Exchange`]) from the root, or from the
+//! node that it concerns.
 //!
-//! Earlier releases also follow any root announcement with a higher epoch, and forward no lower
-//! one. A permitted root therefore outranks such a *rival*, unless the rival's epoch is too high to
-//! leave room for successors. Nodes that verify permits ignore the rival in both cases.
-//!
-//! Limitations: every member holds the key of the frame tags, so a modified member can forge frames
-//! unless they are sealed. A node whose only peers run earlier releases learns no root while they
-//! follow a rival that cannot be outranked.
+//! Limitation: every member holds the key of the frame tags, so a modified member can forge frames
+//! unless they are sealed.
 
 mod clients;
 mod exchange;
 mod permits;
 mod requests;
-mod rivals;
 mod store;
 #[cfg(test)]
 pub(crate) mod tests;

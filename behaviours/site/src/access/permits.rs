@@ -19,7 +19,6 @@ use super::{
     clients::UnknownClients,
     exchange::{Command, Event},
     requests::Requests,
-    rivals::Rivals,
     store::PermitStore,
 };
 use crate::{apps::Directory, wire::Role, wire::RootAnnouncement};
@@ -101,7 +100,8 @@ pub(crate) struct Permits {
     /// The permits of local programs, by attachment. Bounded by the table of attachments.
     holders: BTreeMap<u32, Holder>,
     requests: Requests,
-    rivals: Rivals,
+    /// The highest epoch of a root whose permit has lapsed. Bounded by the directory.
+    lapsed_epochs: BTreeMap<OverlayId, u64>,
     unknown_clients: UnknownClients,
     /// The `[access]` and the revoked nodes of the specs in force. Bounded by the directory.
     tables: BTreeMap<OverlayId, (Access, BTreeSet<NodeId>)>,
@@ -120,8 +120,8 @@ struct Holder {
     overlay: OverlayId,
     role: Role,
     claims: Vec<PermitClaim>,
-    /// For a replica that attached as private: the revoked nodes of the last private spec. An older
-    /// tool drops both `connect` and `revoked` when it signs the next version.
+    /// For a replica that attached as private: the revoked nodes of the last private spec. They
+    /// stay refused if the next version lacks `connect` and `revoked` by mistake.
     private: Option<BTreeSet<NodeId>>,
 }
 
@@ -135,7 +135,7 @@ impl Permits {
             store: PermitStore::new(me),
             holders: BTreeMap::new(),
             requests: Requests::default(),
-            rivals: Rivals::default(),
+            lapsed_epochs: BTreeMap::new(),
             unknown_clients: UnknownClients::default(),
             tables: BTreeMap::new(),
             new_tables: BTreeSet::new(),
@@ -153,9 +153,6 @@ impl Permits {
         }
         if self.expiry_s.is_some_and(|at_s| at_s <= self.now_s()) {
             self.expire(directory);
-        }
-        for overlay in self.rivals.take_due(now) {
-            self.changed(overlay);
         }
         self.send_requests(directory);
     }
@@ -196,7 +193,8 @@ impl Permits {
         if before != access {
             self.new_tables.insert(overlay);
             self.tables.retain(|&it, _| directory.get(it).is_some());
-            self.rivals.retain(|it| self.tables.contains_key(&it));
+            self.lapsed_epochs
+                .retain(|overlay, _| self.tables.contains_key(overlay));
             self.expire(directory);
         }
         // A new kind changes the role that senders need.
@@ -351,8 +349,7 @@ impl Permits {
             // Rounded up, because machines count in microseconds and the clock in nanoseconds.
             self.now + wait.min(EXPIRY_WAIT_MAX) + Duration::from_micros(1)
         });
-        let times = [expiry, self.requests.next_due(), self.rivals.next_due()];
-        self.due = times.into_iter().flatten().min();
+        self.due = expiry.into_iter().chain(self.requests.next_due()).min();
     }
 
     fn since_1970(&self) -> Duration {

@@ -12,8 +12,7 @@ const REQUESTS_MAX: usize = 256;
 /// Delay before the first repetition. It doubles with each one.
 const RETRY_MIN: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(16);
-/// Attempts before a request is given up, after about 30 s. A node of an earlier release never
-/// replies.
+/// Attempts before a request is given up, after about 30 s.
 const ATTEMPTS_MAX: u32 = 6;
 
 /// The nodes whose evidence is missing.

@@ -224,6 +224,21 @@ fn higher_serial_revokes_the_root_and_admits_a_successor() {
 }
 
 #[test]
+fn successor_exceeds_the_epoch_of_an_unpermitted_root_unless_extreme() {
+    for (epoch, is_exceeded) in [(1 << 40, true), (EPOCH_MAX, false)] {
+        let mut world = World::new(AppKind::Multicast, None);
+        world.announce(0, stranger(epoch));
+        world.update(Some(Access::OWNER_ONLY));
+
+        world.attach(0, 1, Role::Source, &[send_permit(0)]);
+
+        let successor = world.announcement(0).unwrap();
+        assert_eq!(successor.epoch >= epoch, is_exceeded);
+        assert_eq!(world.roots()[..3], [Some(id(0)); 3]);
+    }
+}
+
+#[test]
 fn new_table_ends_only_programs_without_a_permit() {
     let mut world = World::new(AppKind::MultiSender, None);
     world.attach(0, 1, Role::Peer, &[send_permit(0)]);
@@ -252,13 +267,14 @@ fn stranger_cannot_lock_out_the_owner_with_any_epoch() {
 }
 
 #[test]
-fn root_outranks_a_rival_that_another_node_has_seen() {
+fn unproven_announcement_leaves_the_root_and_its_epoch() {
     let mut world = World::restricted(AppKind::Multicast);
     world.attach(0, 1, Role::Source, &[send_permit(0)]);
+    let first = world.announcement(0);
     world.announce(1, stranger(1 << 40));
     assert_eq!(world.roots(), [Some(id(0)); 4]);
     world.net.run_for(100 * SECOND);
-    assert_eq!(world.announcement(0).unwrap().epoch, (1 << 40) + 1);
+    assert_eq!(world.announcement(0), first);
     assert!(world.ended(0).is_empty() && world.net.penalties.is_empty());
 }
 
@@ -398,7 +414,6 @@ fn request() -> Message {
     Message::Request {
         overlay: overlay(),
         node: id(1),
-        rival: None,
     }
 }
 

@@ -4,7 +4,7 @@ use opus_apps::Permit;
 use opus_core::{Limits, Malformed, NodeId, OverlayId, Wire};
 use serde::{Deserialize, Serialize};
 
-use crate::wire::{Rank, RootAnnouncement, check_epoch};
+use crate::wire::{RootAnnouncement, check_epoch};
 
 /// A request for evidence, or the reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,8 +16,6 @@ pub enum Message {
         overlay: OverlayId,
         /// The node.
         node: NodeId,
-        /// The highest unproven root announcement that the sender has seen.
-        rival: Option<Rank>,
     },
     /// Reply to `Request`.
     Reply {
@@ -41,8 +39,7 @@ impl Wire for Message {
 
     fn check(&mut self) -> Result<(), Malformed> {
         match self {
-            Self::Request { rival, .. } => check_epoch(rival.map_or(0, |rank| rank.0)),
-            Self::Reply { root: None, .. } => Ok(()),
+            Self::Request { .. } | Self::Reply { root: None, .. } => Ok(()),
             Self::Reply {
                 root: Some(announcement),
                 ..

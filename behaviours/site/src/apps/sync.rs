@@ -206,10 +206,10 @@ pub(crate) fn spread_root(
     true
 }
 
-/// Announces this node as the root, above all known rivals. Returns its epoch.
+/// Announces this node as the root, above all known roots. Returns its epoch.
 pub(crate) fn outbid_root(ctx: &mut Ctx, overlay: OverlayId) -> u64 {
     let known = ctx.directory.root(overlay).map_or(0, |known| known.epoch);
-    let known = known.max(ctx.access.rival_epoch(overlay));
+    let known = known.max(ctx.access.lapsed_epoch(overlay));
     let epoch = ctx.next_root_epoch().max(known + 1).min(EPOCH_MAX);
 
     spread_own_root(ctx, overlay, epoch, false);

@@ -7,17 +7,12 @@ use super::{Effect, Permits, needs_renewal, restricted};
 use crate::{
     access::{exchange::Command, wire::Message},
     apps::Directory,
-    wire::{Rank, RootAnnouncement},
 };
 
 impl Permits {
     pub(super) fn on_message(&mut self, directory: &Directory, from: NodeId, message: Message) {
         match message {
-            Message::Request {
-                overlay,
-                node,
-                rival,
-            } => self.on_request(directory, from, overlay, node, rival),
+            Message::Request { overlay, node } => self.on_request(directory, from, overlay, node),
             Message::Reply {
                 overlay,
                 permit,
@@ -26,8 +21,7 @@ impl Permits {
                 let root = root.filter(|it| it.overlay == overlay && it.proof.is_some());
                 if let Some(permit) = permit {
                     self.on_client_permit(directory, from, &permit);
-                    let shown = root.as_deref().map(RootAnnouncement::rank);
-                    self.on_permit(directory, overlay, &permit, shown);
+                    self.on_permit(directory, overlay, &permit);
                 }
                 if let Some(announcement) = root {
                     self.effects.push_back(Effect::Root { from, announcement });
@@ -46,7 +40,7 @@ impl Permits {
     }
 
     /// Sends the requests that are due to the nodes that they concern. Every second attempt also
-    /// goes to the root, which has the permits of all senders and must learn of rivals.
+    /// goes to the root, which has the permits of all senders.
     pub(super) fn send_requests(&mut self, directory: &Directory) {
         for attempt in self.requests.take_due(self.now) {
             let (overlay, node) = (attempt.overlay, &attempt.node);
@@ -59,18 +53,10 @@ impl Permits {
         self.schedule();
     }
 
-    pub(super) fn send_request(&mut self, overlay: OverlayId, to: &Contact, node: NodeId) {
+    fn send_request(&mut self, overlay: OverlayId, to: &Contact, node: NodeId) {
         if to.id != self.me {
             self.effects.push_back(Effect::Contact(to.clone()));
-            let rival = self.rivals.rank(overlay);
-            self.send(
-                to.id,
-                Message::Request {
-                    overlay,
-                    node,
-                    rival,
-                },
-            );
+            self.send(to.id, Message::Request { overlay, node });
         }
     }
 
@@ -80,7 +66,6 @@ impl Permits {
         from: NodeId,
         overlay: OverlayId,
         node: NodeId,
-        rival: Option<Rank>,
     ) {
         let is_restricted = restricted(directory, overlay).is_some();
         let is_service = directory
@@ -93,9 +78,6 @@ impl Permits {
         if !is_restricted && own.is_none() {
             return;
         }
-        if let Some(rival) = rival.filter(|_| is_restricted) {
-            self.rivals.record(self.now, overlay, rival);
-        }
         let permit = self.sending_permit(directory, overlay, node);
         let reply = Message::Reply {
             overlay,
@@ -105,21 +87,13 @@ impl Permits {
         self.send(from, reply);
     }
 
-    /// Handles a requested permit. `shown` is the rank of the announcement that came with it.
-    fn on_permit(
-        &mut self,
-        directory: &Directory,
-        overlay: OverlayId,
-        permit: &Permit,
-        shown: Option<Rank>,
-    ) {
+    /// Handles a requested permit.
+    fn on_permit(&mut self, directory: &Directory, overlay: OverlayId, permit: &Permit) {
         let node = permit.claim().node;
         let is_valid = self.requests.is_open(overlay, node)
             && restricted(directory, overlay)
                 .is_some_and(|app| self.accept(app, permit, node, app.spec.sending_role()));
-        // The node may have made a further announcement while the reply was on its way.
-        let rival = self.rivals.rank(overlay).filter(|rank| rank.1 == node);
-        if is_valid && rival <= shown && !needs_renewal(permit.claim(), self.now_s()) {
+        if is_valid && !needs_renewal(permit.claim(), self.now_s()) {
             self.requests.close(overlay, node);
         }
     }

@@ -140,21 +140,13 @@ impl Permits {
         let Some(first) = self.unknown_clients.request(self.now, overlay, node) else {
             return;
         };
-        let rival = None;
-        self.send(
-            node,
-            Message::Request {
-                overlay,
-                node,
-                rival,
-            },
-        );
+        self.send(node, Message::Request { overlay, node });
         if let Some(app) = app(directory, overlay).filter(|_| claim.is_none())
             && self.unknown_clients.take_warning(self.now, first)
         {
             self.effects.push_back(Effect::Warn(format!(
                 "{} refuses the clients of {}, which shows no valid permit; that node needs a \
-                 current version, and a permit with --role connect",
+                 permit with --role connect",
                 app.app,
                 PeerName(node)
             )));

@@ -3,7 +3,14 @@
 use opus_core::OverlayId;
 
 use super::{Permits, restricted};
-use crate::{apps::Directory, wire::RootAnnouncement};
+use crate::{
+    apps::Directory,
+    wire::{EPOCH_MAX, RootAnnouncement},
+};
+
+/// Highest epoch of a lapsed root that its successor exceeds. The other half of all epochs stays
+/// for the permitted roots, so no revoked one can use them up.
+const LAPSED_EPOCH_MAX: u64 = EPOCH_MAX / 2;
 
 /// What the site must do about the known root of an overlay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,11 +38,7 @@ impl Permits {
         }
         let is_proven = self.accept_proof(app, new.root.id, &statement(new), new.proof.as_deref());
         if !is_proven {
-            self.rivals.record(self.now, overlay, new.rank());
             self.request(directory, overlay, &new.root);
-        } else if self.rivals.rank(overlay) > Some(new.rank()) && !new.gone {
-            // The new root may have no peer that follows the rival.
-            self.send_request(overlay, &new.root, new.root.id);
         }
         is_proven
     }
@@ -46,8 +49,8 @@ impl Permits {
     }
 
     /// Returns the epoch that this node's next announcement must exceed.
-    pub(crate) fn rival_epoch(&self, overlay: OverlayId) -> u64 {
-        self.rivals.rank(overlay).map_or(0, |rank| rank.0)
+    pub(crate) fn lapsed_epoch(&self, overlay: OverlayId) -> u64 {
+        self.lapsed_epochs.get(&overlay).copied().unwrap_or(0)
     }
 
     /// Judges the known root after a change. `is_rooted`: this node acts as the root.
@@ -63,14 +66,16 @@ impl Permits {
         };
         if !self.may_send(directory, overlay, root.root.id) {
             // Nodes that have not dropped it yet accept only a successor with a higher epoch.
-            self.rivals.record(self.now, overlay, root.rank());
-            self.schedule();
+            if root.epoch <= LAPSED_EPOCH_MAX {
+                let epoch = root.epoch.max(self.lapsed_epoch(overlay));
+                self.lapsed_epochs.insert(overlay, epoch);
+            }
             return RootReview::Forget;
         }
         let shown = root.proof.as_ref().map(|proof| proof.permit());
         if !is_rooted {
             RootReview::Keep
-        } else if has_new_table || self.rivals.outrank(self.now, overlay, root.rank()) {
+        } else if has_new_table {
             RootReview::Announce
         } else if shown == self.sending_permit(directory, overlay, self.me) {
             RootReview::Keep

@@ -23,7 +23,7 @@ pub(super) struct TestNode {
     /// The last root announcement that it sent.
     pub(super) announced: Option<RootAnnouncement>,
     exchange: Exchange,
-    /// Whether its announcements lose their proofs, as if an earlier release forwarded them.
+    /// Whether its announcements lose their proofs, as if a modified node forwarded them.
     drops_proofs: bool,
     outputs: VecDeque<Output<TestMessage, Event>>,
 }
