@@ -210,8 +210,6 @@ pub struct SenderLimit {
     pub copies: u8,
     /// Whether a local program sends.
     pub sends: bool,
-    /// Whether this member fetches the stream from partners, so that it costs a sender no copy.
-    pub pulls: bool,
 }
 
 /// Effort that an attached member spends on finding a better parent.

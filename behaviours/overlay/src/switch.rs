@@ -223,8 +223,7 @@ impl Switches {
             urgent,
             failed: search.and_then(ParentSearch::avoided),
             starved: is_starved.then(|| tree.branch_size()),
-            applicant: tree.applicant(local.now),
-            pulls: tree.pulls(),
+            stranded: tree.stranded(local.now),
         };
         cx.set_timer(Timer::Switch, deadline);
         cx.send(target, Body::Offer(Box::new(offer)));

@@ -12,10 +12,10 @@ use crate::{
         ROW_EDGES_MAX, ROWS_MAX,
     },
     wire::{
-        Applicant, Body, BranchShape, Climb, Down, ENTRIES_MAX, Fall, Gossip, GossipEntry,
-        HINTED_HOPS, HINTS_MAX, HOPS_FLIPPED_MAX, HOPS_MAX, Heartbeat, Hop, LEVELS_MAX, Leave,
-        LeaveReason, Need, OfferKind, ParentOffer, Pressure, Purpose, Reason, Reversal,
-        SwitchClaim, SwitchDecision, SwitchReply, TreePosition, Turn, Up,
+        Body, Climb, Down, ENTRIES_MAX, Fall, Gossip, GossipEntry, HINTED_HOPS, HINTS_MAX,
+        HOPS_FLIPPED_MAX, HOPS_MAX, Heartbeat, Hop, Leave, LeaveReason, OfferKind, ParentOffer,
+        Pressure, Purpose, Reason, Reversal, SwitchClaim, SwitchDecision, SwitchReply,
+        TreePosition, Turn, Up,
     },
 };
 
@@ -183,7 +183,7 @@ fn slack(draw: &mut Draw<'_>) -> i64 {
     }
 }
 
-pub(crate) fn gossip(draw: &mut Draw<'_>) -> Gossip {
+fn gossip(draw: &mut Draw<'_>) -> Gossip {
     let purpose = one(draw, &[Purpose::Exchange, Purpose::Ask, Purpose::Answer]);
     let me = standing(draw);
     let entry = |draw: &mut Draw<'_>| GossipEntry {
@@ -241,7 +241,6 @@ fn offer(draw: &mut Draw<'_>) -> ParentOffer {
     ];
     ParentOffer {
         starved: None,
-        pulls: false,
         serial: draw.small(),
         kind: one(draw, &kinds),
         leaf: draw.flag(),
@@ -256,11 +255,11 @@ fn offer(draw: &mut Draw<'_>) -> ParentOffer {
         moving: draw.flag(),
         urgent: draw.flag(),
         failed: draw.flag().then(|| draw.node()),
-        applicant: draw.maybe(applicant),
+        stranded: draw.maybe(Draw::any),
     }
 }
 
-pub(crate) fn standing(draw: &mut Draw<'_>) -> TreePosition {
+fn standing(draw: &mut Draw<'_>) -> TreePosition {
     TreePosition {
         progress: None,
         hint: draw.contact().hint,
@@ -313,7 +312,7 @@ fn answer(draw: &mut Draw<'_>) -> SwitchDecision {
     }
 }
 
-pub(crate) fn down(draw: &mut Draw<'_>) -> Down {
+fn down(draw: &mut Draw<'_>) -> Down {
     let hop = |draw: &mut Draw<'_>, index| Hop {
         contact: if index >= HINTED_HOPS && draw.is_longest() {
             Contact::bare(draw.node())
@@ -348,11 +347,8 @@ pub(crate) fn down(draw: &mut Draw<'_>) -> Down {
         price: draw.maybe(price),
         edge_us: draw.maybe(delay),
         rate: draw.maybe(|draw| crate::Rate {
-            is_backlog: false,
-            wants_estimates: false,
             bytes_per_s: draw.small(),
             measured: draw.flag(),
-            load_percent: draw.maybe(Draw::any),
         }),
         evicts: draw.flag(),
     };
@@ -367,35 +363,7 @@ pub(crate) fn down(draw: &mut Draw<'_>) -> Down {
     down
 }
 
-fn branch_shape(draw: &mut Draw<'_>) -> BranchShape {
-    BranchShape {
-        strength: draw.any::<u16>() >> draw.below(16),
-        climbers: levels(draw),
-        vacancy: draw.maybe(Draw::any),
-    }
-}
-
-fn levels(draw: &mut Draw<'_>) -> Vec<u16> {
-    (0..count(draw, LEVELS_MAX)).map(|_| draw.any()).collect()
-}
-
-fn applicant(draw: &mut Draw<'_>) -> Applicant {
-    let needs = [
-        Need::Joining,
-        Need::Orphaned,
-        Need::Stranded,
-        Need::Evicted,
-        Need::Invited,
-    ];
-    Applicant {
-        need: one(draw, &needs),
-        branch: branch_shape(draw),
-        members: draw.any(),
-        depth: draw.any(),
-    }
-}
-
-pub(crate) fn up(draw: &mut Draw<'_>) -> Up {
+fn up(draw: &mut Draw<'_>) -> Up {
     Up {
         cap: draw.maybe(Draw::any),
         room: draw.flag(),

@@ -8,14 +8,12 @@ use opus_core::{Contact, Hint, NodeId, OverlayId};
 use opus_model::{Bearings, Position};
 use serde::{Deserialize, Serialize};
 
-pub use self::applicant::{Applicant, BranchShape, LEVELS_MAX, Need};
 pub use self::limits::{
     ALPHA_MILLI, COVERED_MAX, DELAY_US_MAX, ENTRIES_MAX, HINTED_HOPS, HINTS_MAX, HOPS_FLIPPED_MAX,
     HOPS_MAX, RTT_US_MAX, SLACK_US_MAX, UNBOUNDED,
 };
 use crate::{price::Price, spanner::wire::MeshMessage, sums::BranchSums};
 
-mod applicant;
 mod check;
 mod limits;
 
@@ -191,9 +189,10 @@ pub struct ParentOffer {
     /// The sender has a parent, which asked it to leave.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub moving: bool,
-    /// Present if the sender is stranded in an overlay that limits its senders.
+    /// Present if the sender is stranded in an overlay that limits its senders: the size of its
+    /// branch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub applicant: Option<Applicant>,
+    pub stranded: Option<u32>,
     /// The sender has just lost its parent, or the parent is silent. The switch needs no claim, and
     /// may take the slot of a silent child.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -204,9 +203,6 @@ pub struct ParentOffer {
     /// Present if that parent starves the sender: the size of the sender's branch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub starved: Option<u32>,
-    /// See [`crate::SenderLimit::pulls`].
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub pulls: bool,
 }
 
 /// A request that an ancestor of the new parent approve a parent switch.
@@ -376,15 +372,6 @@ pub struct Rate {
     /// Whether it is based on frames that flow. Otherwise the root presumes it.
     #[serde(rename = "m")]
     pub measured: bool,
-    /// Only passed on for earlier releases: the part of each uplink to use, in percent.
-    #[serde(rename = "l", default, skip_serializing_if = "Option::is_none")]
-    pub load_percent: Option<u8>,
-    /// Only passed on for earlier releases: whether the source has a backlog.
-    #[serde(rename = "k", default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_backlog: bool,
-    /// Whether unmeasured members of earlier releases should try their lines.
-    #[serde(rename = "e", default, skip_serializing_if = "std::ops::Not::not")]
-    pub wants_estimates: bool,
 }
 
 /// A request from a crowded parent that a child find another parent.

@@ -23,7 +23,7 @@ use crate::{config, local::Local};
 /// may have failed. A live peer reconnects through its own offers or the tree.
 const FRESH: Duration = Duration::from_secs(30);
 
-/// Minimum time between two spare edges to one peer. Nodes of earlier releases drop them again.
+/// Minimum time between two spare edges to one peer, in case it drops them again.
 const SPARE_PAUSE: Duration = Duration::from_secs(120);
 
 impl Spanner {

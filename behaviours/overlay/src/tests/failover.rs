@@ -24,7 +24,6 @@ fn join_limited(world: &mut World, index: usize) {
     let limit = SenderLimit {
         copies: 1,
         sends: index == 0,
-        pulls: true,
     };
     let capacity = Capacity {
         sender_limit: Some(limit),

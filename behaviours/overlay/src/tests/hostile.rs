@@ -145,7 +145,6 @@ fn inputs(seed: Seed, count: u64) -> Vec<(Time, Input<Command, Message>)> {
                     sender_limit: rng.random_bool(0.8).then(|| SenderLimit {
                         copies: rng.random_range(1..3),
                         sends: rng.random_bool(0.2),
-                        pulls: true,
                     }),
                     ..Capacity::unlimited(rng.random_range(0..5))
                 },

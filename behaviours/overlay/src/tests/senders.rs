@@ -13,7 +13,6 @@ fn relay(mbit: u16) -> Capacity {
         sender_limit: Some(SenderLimit {
             copies: 1,
             sends: false,
-            pulls: true,
         }),
         ..Capacity::unlimited(slots(80))
     }
@@ -24,7 +23,6 @@ fn sender(copies: u8) -> Capacity {
         sender_limit: Some(SenderLimit {
             copies,
             sends: true,
-            pulls: true,
         }),
         ..relay(50)
     }
@@ -170,7 +168,6 @@ fn several_senders_keep_to_their_copies() {
             let sender_limit = Some(SenderLimit {
                 copies,
                 sends: false,
-                pulls: true,
             });
             let capacity = if index < 3 {
                 sender(copies)
@@ -267,27 +264,10 @@ fn helper_gets_no_extra_slot_at_a_sender() {
 }
 
 #[test]
-fn member_with_partners_takes_the_only_slot_from_a_released_one() {
-    let released = Capacity::unlimited(12);
-    let mut world = World::limited(4, 6, 1);
-    world.join_as(1, released);
-    world.join_as(2, released);
-    assert_eq!(world.parents()[&1], Some(0));
-
-    world.join_as(3, relay(10));
-    world.join_as(4, released);
-    world.join_as(5, relay(50));
-    world.run_secs(60);
-    world.assert_is_tree();
-    assert_eq!(world.parents()[&3], Some(0));
-    assert_eq!(world.degree_max(0, 0), 1);
-}
-
-#[test]
 fn members_that_ignore_the_limit_join_the_tree() {
     let mut world = World::limited(9, 8, 1);
     for index in 1..8 {
-        // Without a limit, a member behaves like a release that lacks `sender_copies`.
+        // A member has no limit until the version of the spec with `sender_copies` reaches it.
         let capacity = if index % 2 == 1 {
             Capacity::unlimited(12)
         } else {

@@ -140,8 +140,7 @@ pub(super) fn parent_offer(kind: OfferKind, leaf: bool) -> ParentOffer {
         moving: false,
         urgent: false,
         failed: None,
-        applicant: None,
-        pulls: false,
+        stranded: None,
     }
 }
 

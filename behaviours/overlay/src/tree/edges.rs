@@ -72,8 +72,6 @@ pub(super) struct SlotGrounds {
     pub(super) is_helper: bool,
     /// Whether it was over its bound when it asked for the slot.
     pub(super) was_violator: bool,
-    /// See [`crate::SenderLimit::pulls`].
-    pub(super) pulls: bool,
 }
 
 /// A child's ability to take children of its own.
@@ -141,7 +139,7 @@ impl Child {
             slack_us: offer.slack_us,
             epoch,
             sums: BranchSums {
-                covered: offer.stranded_members().unwrap_or(0),
+                covered: offer.stranded.unwrap_or(0),
                 ..BranchSums::default()
             },
             next_best_us: None,
@@ -153,7 +151,6 @@ impl Child {
             grounds: SlotGrounds {
                 is_helper: offer.lends,
                 was_violator: offer.kind == OfferKind::Violator,
-                pulls: offer.pulls,
             },
             evicted: false,
             requests: 0,

@@ -189,7 +189,7 @@ impl TreeState {
     /// A heartbeat for `child`, without path and landmarks.
     fn down(&self, local: &Local, child: NodeId, pressure: Pressure) -> Down {
         let evicts = self.children.get(&child).is_some_and(|child| child.evicted);
-        // Older releases ignore `evicts`, but understand this.
+        // An evicted child also takes any known parent, even beyond its bound.
         let pressure = if evicts { Pressure::Leave } else { pressure };
         let edge_us = self.parent.as_ref().and_then(|parent| {
             Some(parent.cost_us(local)).filter(|&cost_us| cost_us != parent.rtt_us)

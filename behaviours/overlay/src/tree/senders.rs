@@ -4,9 +4,6 @@
 //! so one child that cannot forward could lock out all other members. Another member therefore
 //! *replaces* such a child. The sender drops the child as soon as the successor has sent a
 //! heartbeat, and feeds only one of the two at any time.
-//!
-//! A child of a release without crowds takes a whole copy of the stream, so that none may be left
-//! for the sender's partners. A member that fetches from partners replaces such a child too.
 
 use std::time::Duration;
 
@@ -16,7 +13,7 @@ use super::{Child, TreeState, sender_state::SenderState};
 use crate::{
     SenderLimit,
     local::Local,
-    wire::{Applicant, LeaveReason, OfferKind, ParentOffer},
+    wire::{LeaveReason, OfferKind, ParentOffer},
 };
 
 /// Time without a parent after which a member is *stranded*. It has then finished a round of its
@@ -52,9 +49,7 @@ impl TreeState {
             && let Some(state) = &mut self.senders
         {
             state.replaced = Some((replacement.child, now + REPLACED_FOR));
-            // It has found no other parent, so it must not lose the slot again at once.
-            let must_stay = state.limit.pulls && !offer.pulls && offer.stranded_members().is_some();
-            if replacement.is_trial || must_stay {
+            if replacement.is_trial {
                 state.next_trial = now + TRIAL_INTERVAL;
             }
         }
@@ -71,21 +66,15 @@ impl TreeState {
         children.into_iter().map(|(id, _)| id).collect()
     }
 
-    /// The part of an offer that marks this member as stranded, if it is.
-    pub(crate) fn applicant(&self, now: Time) -> Option<Applicant> {
+    /// The size of this member's branch, if the member is stranded.
+    pub(crate) fn stranded(&self, now: Time) -> Option<u32> {
         let since = self.senders.as_ref()?.detached_since?;
-        (now.since(since) >= STRANDED_AFTER)
-            .then(|| Applicant::stranded(self.branch_size(), self.limits.cap > 0))
+        (now.since(since) >= STRANDED_AFTER).then(|| self.branch_size())
     }
 
     /// Whether the overlay has a [`SenderLimit`].
     pub(crate) const fn limits_senders(&self) -> bool {
         self.senders.is_some()
-    }
-
-    /// See [`SenderLimit::pulls`].
-    pub(crate) fn pulls(&self) -> bool {
-        self.senders.as_ref().is_some_and(|state| state.limit.pulls)
     }
 
     /// Whether all members descend from a single child of the root.
@@ -145,11 +134,10 @@ impl TreeState {
             return None;
         }
 
-        let candidates = || {
-            self.live_children()
-                .filter(move |&(id, child)| !child.grounds.is_helper || self.demotes(now, id))
-        };
-        let (id, child) = candidates().min_by_key(|(_, child)| {
+        let candidates = self
+            .live_children()
+            .filter(|&(id, child)| !child.grounds.is_helper || self.demotes(now, id));
+        let (id, child) = candidates.min_by_key(|(_, child)| {
             (
                 child.slots.cap != Some(0),
                 child.sums.covered,
@@ -161,19 +149,8 @@ impl TreeState {
             && offer.hint.router() != Some(HomeRouter::ChangesPorts)
             && self.senders.as_ref()?.next_trial <= now;
 
-        let pushed = candidates().find(|(_, child)| !child.grounds.pulls);
-        if let Some((child, _)) = pushed
-            && is_trial
-            && may_be_parent
-            && offer.pulls
-        {
-            let is_trial = false;
-            return Some(Replacement { child, is_trial });
-        }
-
-        let may_try = may_be_parent
-            && offer.stranded_members().is_some()
-            && child.sums.covered <= TRIAL_MEMBERS_MAX;
+        let may_try =
+            may_be_parent && offer.stranded.is_some() && child.sums.covered <= TRIAL_MEMBERS_MAX;
         (!is_trial || may_try).then_some(Replacement {
             child: id,
             is_trial,
@@ -251,7 +228,7 @@ fn is_better_parent(offer: &ParentOffer, child: &Child) -> bool {
     }
 
     let is_easier_to_reach = child.contact.is_behind_router() && offer.hint.router().is_none();
-    match offer.stranded_members() {
+    match offer.stranded {
         // The child's branch is unreachable for this member, but the reverse may work.
         Some(members) => offer.lends || is_easier_to_reach || members > child.sums.covered,
         // A helper comes only when members have found no parent.

@@ -158,7 +158,7 @@ impl TreeState {
         offer: &ParentOffer,
         is_promised: bool,
     ) -> bool {
-        let is_stranded = offer.stranded_members().is_some();
+        let is_stranded = offer.stranded.is_some();
         match self.children.get(&from) {
             // An evicted child asks its own parent only to learn of siblings with a free slot.
             Some(child) => !(child.evicted || (offer.moving && child.is_live())),

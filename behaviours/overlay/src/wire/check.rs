@@ -5,7 +5,7 @@ use opus_model::{Position, bearings::LANDMARKS_MAX};
 
 use super::{
     ALPHA_MILLI, Body, COVERED_MAX, DELAY_US_MAX, Down, ENTRIES_MAX, Gossip, HINTS_MAX,
-    HOPS_FLIPPED_MAX, HOPS_MAX, Heartbeat, LEVELS_MAX, Message, RTT_US_MAX, Reversal, SLACK_US_MAX,
+    HOPS_FLIPPED_MAX, HOPS_MAX, Heartbeat, Message, RTT_US_MAX, Reversal, SLACK_US_MAX,
     SwitchDecision, SwitchReply, TreePosition, UNBOUNDED, Up,
 };
 use crate::price::{COST_US_MAX, Price};
@@ -19,14 +19,7 @@ impl Wire for Message {
                 clamp_slack(&mut offer.slack_us);
                 clamp_delay(&mut offer.seen_us);
                 clamp_position(&mut offer.position);
-                if let Some(applicant) = &mut offer.applicant {
-                    applicant.members = applicant.members.clamp(1, COVERED_MAX);
-                    at_most(
-                        applicant.branch.climbers.len(),
-                        LEVELS_MAX,
-                        "too many levels",
-                    )?;
-                }
+                offer.stranded = offer.stranded.map(|members| members.clamp(1, COVERED_MAX));
                 check_hint(&offer.hint)
             }
             Body::Claim(claim) => {

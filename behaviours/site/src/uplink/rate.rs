@@ -123,9 +123,6 @@ impl Presumption {
         Rate {
             bytes_per_s: u32::try_from(rate.max(RATE_MIN)).unwrap_or(u32::MAX),
             measured,
-            load_percent: None,
-            is_backlog: false,
-            wants_estimates: false,
         }
     }
 }

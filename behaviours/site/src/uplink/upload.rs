@@ -237,10 +237,7 @@ impl Upload {
         let gauge = self.gauges.get(&overlay);
         let reading = gauge.map(|gauge| gauge.reading(copies.is_some()));
         let is_timed = ctx.directory.is_timed(overlay);
-        Some(Rate {
-            wants_estimates: copies.is_some() && members.len() > cap.into(),
-            ..presumption.rate(reading.unwrap_or_default(), is_timed, own, &members, caps)
-        })
+        Some(presumption.rate(reading.unwrap_or_default(), is_timed, own, &members, caps))
     }
 
     /// Returns the measured rate of an overlay's frames in bytes per second, or 0 if none flow.
@@ -477,11 +474,9 @@ fn sender_copies(ctx: &Ctx, membership: &Membership) -> Option<u8> {
 }
 
 fn sender_limit(ctx: &Ctx, membership: &Membership) -> Option<SenderLimit> {
-    let spec = ctx.directory.spec(membership.overlay);
     Some(SenderLimit {
         copies: sender_copies(ctx, membership)?,
         sends: membership.has_source(),
-        pulls: spec.and_then(piece_copies).is_some(),
     })
 }
 

@@ -211,11 +211,8 @@ fn wild_welcome(rng: &mut Rng, overlay: OverlayId) -> Message {
         accepted: (0..rng.random_range(0..3)).collect(),
         members: fewer_than(rng, 40, wild_contact),
         rate: rng.random::<bool>().then(|| opus_overlay::Rate {
-            is_backlog: rng.random(),
-            wants_estimates: rng.random(),
             bytes_per_s: pick(rng, &[0, 1, u32::MAX]),
             measured: rng.random(),
-            load_percent: Some(rng.random()),
         }),
     })
 }
