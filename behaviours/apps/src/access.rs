@@ -15,7 +15,7 @@ pub struct Access {
     /// The nodes that may subscribe.
     pub receive: Allowed,
     /// The nodes that may connect to a service. Their permits have the role of receiving, because
-    /// released nodes cannot decode a fourth role.
+    /// the signed form of a permit has only three roles.
     pub connect: Allowed,
     /// Permits with a lower serial are revoked.
     pub serial: u64,

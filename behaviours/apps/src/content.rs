@@ -25,7 +25,6 @@ pub struct Content {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<Release>,
     /// Further releases that holders may serve because updates were interrupted, oldest first.
-    /// Released nodes ignore them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub interim: Vec<Release>,
     /// Number of other nodes that hold the content, even without demand.
@@ -35,7 +34,7 @@ pub struct Content {
     /// If the spec restricts `serve`: the permits of the only nodes that may hold the content.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<HostPermit>,
-    /// The options that an update must repeat, such as `--spa`. Released nodes drop them.
+    /// The options that an update must repeat, such as `--spa`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub options: Vec<String>,
     /// The `HOST:PORT` of each HTTPS server that a component may call, in lower case.

@@ -69,7 +69,7 @@ pub struct Spec {
     /// The nodes whose permits are void. The list is part of `[access]`, and needs that table.
     pub revoked: BTreeSet<NodeId>,
     /// The files of a hosted service. Its component is then the manifest's digest as a native
-    /// program, for which released nodes count demand, and which they cannot start.
+    /// program, which the signed form requires.
     pub content: Option<Box<Content>>,
     /// The replicated store. Released tools drop this table, so its absence changes no store.
     pub state: Option<Box<StateTable>>,
@@ -233,8 +233,8 @@ impl Spec {
         is_served_by_owner && self.state.is_none() && !self.retired
     }
 
-    /// Checks that `next` keeps the tables of this version. Tools of earlier releases drop tables
-    /// that they do not know, which would open the application to every node.
+    /// Checks that `next` keeps the tables of this version. A table that is dropped by mistake
+    /// would open the application to every node.
     ///
     /// A retired version needs no tables, and a timed one needs no default `[delivery]`.
     ///

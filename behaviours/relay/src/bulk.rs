@@ -5,8 +5,7 @@
 //! effects, and `disk` the jobs for the driver. `complete::file` and `timed::pieces` store the
 //! pieces.
 //!
-//! The tree still pushes every frame that a neighbour cannot fetch: frames that are no pieces, and
-//! all frames for a released node.
+//! The tree pushes the frames that are no pieces.
 
 pub(crate) mod disk;
 pub(crate) mod partners;

@@ -437,10 +437,7 @@ impl Complete {
         }
         for link in &self.links {
             // A child may get a file from its partners although this ring has dropped it.
-            let kept = self
-                .files
-                .file_of(link.ack.saturating_add(1))
-                .filter(|_| link.pulls);
+            let kept = self.files.file_of(link.ack.saturating_add(1));
             acked = acked.min(link.acked(kept.map_or(first, |kept| kept.min(first))));
         }
         Some(acked)

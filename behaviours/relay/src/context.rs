@@ -17,7 +17,7 @@ use crate::{
     config::{self, Config},
     flow::FlowRef,
     hasher::IdHasher,
-    header::{BODY_BYTES, FLAG_PULLS, FrameKind, Header, is_authentic, resealed},
+    header::{BODY_BYTES, FrameKind, Header, is_authentic, resealed},
     peer::{PeerIndex, PendingControl, table::Peers},
     policy::Policy,
 };
@@ -228,7 +228,7 @@ impl Ctx<'_> {
         let state = self.peers.get_mut(peer);
         let hop_flags = state.sender.hop_flags();
         let header = Header {
-            flags: control.flags | FLAG_PULLS,
+            flags: control.flags,
             seq: control.seq,
             ..Header::control(self.now, state.sender.next_hop(), control.kind, tag)
         };

@@ -54,7 +54,7 @@ pub(crate) struct Digest {
     /// Whether the sender has local sinks.
     pub(crate) has_sink: bool,
     /// Frames from `position` onwards that the sender can accept, at most 254. `None` means a whole
-    /// window. Older releases neither send nor read this field.
+    /// window.
     pub(crate) credit: Option<u8>,
     /// Bit i is set if the sender has frame `position + 1 + i`.
     pub(crate) words: Vec<u64>,
@@ -168,7 +168,7 @@ pub(crate) struct Top {
     pub(crate) heard: Option<u64>,
     /// Ranges that the sender can serve.
     pub(crate) segments: Segments,
-    /// Travels in the header, because released nodes reject a longer payload.
+    /// Travels in the header's tag field, so that it adds no bytes.
     pub(crate) statement: Option<Statement>,
 }
 

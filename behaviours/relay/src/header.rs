@@ -46,8 +46,7 @@ pub(crate) const DELAY_ACK: u8 = 1;
 pub(crate) const PARALLEL: u8 = 2;
 /// Hop flag in byte 17: a kept frame of a timed flow, sent on request. `left` gives its age.
 pub(crate) const KEPT: u8 = 4;
-/// Position of a complete frame's [`DelayBound`] in byte 17, above the hop flags. Released nodes
-/// use the flag 8.
+/// Position of a complete frame's [`DelayBound`] in byte 17, above the hop flags.
 const DELAY_BOUND_SHIFT: u32 = 4;
 /// The smallest [`DelayBound`]. The largest is 8 s.
 const DELAY_BOUND_MIN_US: u64 = 250;
@@ -74,17 +73,15 @@ pub(crate) const FLAG_PREDECESSOR: u16 = 256;
 pub(crate) const FLAG_STOPPED: u16 = 512;
 /// The sender of a top has no way to the source, which may keep more frames than the top offers.
 pub(crate) const FLAG_DETACHED: u16 = 1024;
-/// Earlier frames belong to the same stream of the source's program. Released nodes never set it.
+/// Earlier frames belong to the same stream of the source's program.
 pub(crate) const FLAG_MIDSTREAM: u16 = 2048;
-/// The acknowledgement of a digest omits a receiver that was left behind. Released nodes ignore it.
+/// The acknowledgement of a digest omits a receiver that was left behind.
 pub(crate) const FLAG_LEFT_BEHIND: u16 = 4096;
 
 /// The data frame is a piece; see [`crate::bulk::piece`].
 pub(crate) const FLAG_PIECE: u16 = 8192;
 /// The piece is the parity of those before it.
 pub(crate) const FLAG_PARITY: u16 = 16384;
-/// The sender of a control frame fetches pieces itself. Released nodes never set it.
-pub(crate) const FLAG_PULLS: u16 = 32768;
 
 /// Delivery flag: the sink lost frames before this one.
 pub(crate) const DELIVERY_GAP: u8 = 2;
@@ -114,8 +111,6 @@ pub enum FrameKind {
     Digest = 4,
     /// Advertisement of available frames, sent away from the source.
     Top = 5,
-    /// Redundancy over several frames. Accepted and ignored.
-    Parity = 6,
 }
 
 /// The header fields that the forwarding core reads. Other bytes pass through unchanged.
@@ -233,7 +228,7 @@ pub(crate) struct Hop {
 }
 
 /// An upper bound of the estimated delay of each link that a complete frame has crossed, as a
-/// binary exponent. Released nodes ignore it, and reset it when they forward the frame.
+/// binary exponent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct DelayBound(u8);
 
@@ -411,7 +406,6 @@ fn kind_of(byte: u8) -> Result<FrameKind, BadFrame> {
         3 => FrameKind::Cannot,
         4 => FrameKind::Digest,
         5 => FrameKind::Top,
-        6 => FrameKind::Parity,
         other => return Err(BadFrame::Kind(other)),
     })
 }
@@ -509,8 +503,8 @@ mod tests {
         other[16] = 2;
         assert_eq!(Header::read(&other), Err(BadFrame::Version(2)));
         other[16] = 1;
-        other[17] = 7;
-        assert_eq!(Header::read(&other), Err(BadFrame::Kind(7)));
+        other[17] = 6;
+        assert_eq!(Header::read(&other), Err(BadFrame::Kind(6)));
     }
 
     #[test]

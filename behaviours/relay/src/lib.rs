@@ -85,8 +85,7 @@
 //! # Out of scope
 //!
 //! `opus-overlay` chooses the edges. `opus-site` chooses class and redundancy, distributes plans
-//! and authenticates their source. The drivers own sockets and channels. Frames of the kind
-//! `Parity` are accepted and ignored.
+//! and authenticates their source. The drivers own sockets and channels.
 //!
 //! # Limitations
 //! - A lost child with sinks blocks the source for the policy's patience once the window is full,

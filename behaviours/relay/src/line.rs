@@ -95,8 +95,7 @@ pub(crate) struct LineMeter {
     trial: Option<Trial>,
 }
 
-/// The upload that no report acknowledges: tunnels, circuits, messages and frames for earlier
-/// releases.
+/// The upload that no report acknowledges: tunnels, circuits, messages and frames for mute peers.
 #[derive(Debug, Default)]
 struct OtherTraffic {
     /// The last counters of the driver.

@@ -466,10 +466,6 @@ impl OpenOverlay {
     pub(crate) fn on_tick(&mut self, ctx: &mut Ctx<'_>) -> (Option<SourceFlows>, bool) {
         let mut busy = self.class == Class::Complete && self.lose_patience(ctx);
         let mesh = self.mesh.as_ref().map_or(&[][..], |mesh| mesh.neighbours());
-        let pushed = self
-            .failover
-            .as_ref()
-            .map_or(&[][..], |failover| failover.targets());
         for (at, stream) in self.streams.iter_mut().enumerate() {
             let Some(stream) = stream else { continue };
             let neighbours = if Self::is_mesh_slot(at) {
@@ -483,7 +479,7 @@ impl OpenOverlay {
             }
             for flow in stream.flows.iter_mut().flatten() {
                 busy |= match flow {
-                    Flow::Timed(flow) => flow.on_tick(ctx, neighbours, pushed, &mut self.sinks),
+                    Flow::Timed(flow) => flow.on_tick(ctx, neighbours, &mut self.sinks),
                     Flow::Complete(flow) => flow.on_tick(ctx, &mut self.sinks),
                 };
             }

@@ -94,8 +94,6 @@ pub(crate) struct RelayPeer {
     /// Present while the channel crosses this node's line.
     pub(crate) line: Option<Box<LineLink>>,
     pub(crate) delay: LinkDelay,
-    /// Whether its release fetches pieces, so that these are not pushed to it.
-    pub(crate) pulls: bool,
     /// Crowds with pieces to send, each listed once.
     pub(crate) uploads: VecDeque<PendingUpload>,
     /// Queued timed frames.
@@ -163,7 +161,6 @@ impl RelayPeer {
             losses: LinkLosses::default(),
             line: None,
             delay: LinkDelay::default(),
-            pulls: false,
             uploads: VecDeque::new(),
             timed: Queue::new(config.timed.queue_frames, config.timed.queue_bytes),
             control: VecDeque::new(),
@@ -235,9 +232,8 @@ impl RelayPeer {
 
     /// Takes the delay of a partner from its reports, since the probe watches only tree edges.
     pub(crate) fn adopt_round_trip(&mut self) {
-        if let Some(round_trip) = self
-            .round_trip()
-            .filter(|_| !self.delay.is_probed && self.pulls)
+        if !self.delay.is_probed
+            && let Some(round_trip) = self.round_trip()
         {
             self.delay.one_way = round_trip / 2;
         }
@@ -262,7 +258,6 @@ impl RelayPeer {
         self.control.clear();
         self.ready.clear();
         self.uploads.clear();
-        self.pulls = false;
         self.losses = LinkLosses::default();
         self.receiver.reset();
         self.line = None;

@@ -3,7 +3,7 @@
 //! Sequence numbers jump at a restart, so they cannot show whether a sink has missed the end of the
 //! previous incarnation. The source therefore states that end, and each node repeats the statement
 //! in its tops. It occupies the header's tag field, which tops do not use otherwise, and is marked
-//! by a flag. Released nodes read neither, and do not pass the statement on.
+//! by a flag.
 
 use std::time::Duration;
 

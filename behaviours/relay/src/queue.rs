@@ -29,7 +29,7 @@ pub(crate) struct Queued {
     pub(crate) delay_ack: bool,
     /// Whether this node can retransmit the frame on request.
     pub(crate) retransmittable: bool,
-    /// Whether the frame travels in a piece, so that only released nodes need it pushed.
+    /// Whether the frame travels in a piece, so that the tree does not push it.
     pub(crate) is_dealt: bool,
 }
 

@@ -254,15 +254,14 @@ impl Timed {
     /// Queues a frame for each target that needs it and can receive it in time.
     fn flood(&mut self, ctx: &mut Ctx<'_>, copy: FrameCopy<'_>, targets: &[PeerIndex]) {
         let item = copy.item;
-        if item.hop_limit == 0 {
+        if item.hop_limit == 0 || item.is_dealt {
             return;
         }
         for &target in targets {
             let eager = self.eager.as_ref();
             let is_pruned = eager.is_some_and(|eager| eager.is_pruned_by(ctx.now, target));
             let is_served = self.is_served(ctx, target, copy.epoch);
-            let is_fetched = item.is_dealt && ctx.peers.get(target).pulls;
-            if Some(target) == copy.from || is_served || is_pruned || is_fetched {
+            if Some(target) == copy.from || is_served || is_pruned {
                 continue;
             }
             let peer = ctx.peers.get_mut(target);
@@ -451,20 +450,18 @@ impl Timed {
         epoch
     }
 
-    /// Runs periodic work. Tops go to `targets`, and unpacked frames to `pushed`. Returns whether
-    /// another tick is needed.
+    /// Runs periodic work. Tops go to `targets`. Returns whether another tick is needed.
     pub(crate) fn on_tick(
         &mut self,
         ctx: &mut Ctx<'_>,
         targets: &[PeerIndex],
-        pushed: &[PeerIndex],
         sinks: &mut [LocalSink],
     ) -> bool {
         let is_planned = self.route.as_mut().is_some_and(|route| route.on_tick(ctx));
         let has_pending = self.report_counts(ctx, !sinks.is_empty())
             | self.recent.expire(ctx)
             | self.serve_kept(ctx, sinks)
-            | self.tick_pieces(ctx, pushed, sinks);
+            | self.tick_pieces(ctx, sinks);
         self.announce_top(ctx, targets) || is_planned || has_pending
     }
 

@@ -15,7 +15,7 @@ use crate::{
 /// Serving partners that a member seeks. A source seeks twice as many, and all accept twice as many
 /// as they seek, besides their neighbours.
 const SOUGHT: usize = 12;
-/// A member that has not answered a greeting in this time runs an earlier release.
+/// Time for the answer to a greeting.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time that a node has to find partners, before it counts as alone.
 const SETTLING_TIME: Duration = Duration::from_secs(1);

@@ -18,9 +18,6 @@ use crate::{
     segments::incarnation,
 };
 
-/// Pieces beyond its acknowledgement that a released child gets. Its ring holds two such windows.
-const PUSHED_PIECES_MAX: u64 = 127;
-
 /// Whether a downstream neighbour is attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Presence {
@@ -98,8 +95,6 @@ pub(super) struct Downstream {
     pub(super) moved: bool,
     /// Whether it was attached when the overlay's key changed, and so knows the previous one.
     pub(super) has_former_key: bool,
-    /// Whether it fetches pieces from its partners.
-    pub(super) pulls: bool,
 }
 
 impl Downstream {
@@ -120,7 +115,6 @@ impl Downstream {
             activity: Activity::default(),
             moved: false,
             has_former_key: false,
-            pulls: false,
         }
     }
 
@@ -319,18 +313,13 @@ impl Downstream {
     }
 
     /// The next frame to write, and whether it is a retransmission. All frames from `pushed_end` on
-    /// are pieces, which a released child gets within its own window.
+    /// are pieces, which the child fetches from its partners.
     pub(super) fn next(&mut self, ring: &Ring, pushed_end: u64) -> Option<(u64, bool)> {
         if self.sync != SyncState::Confirmed {
             return None;
         }
 
-        let window_end = if self.pulls {
-            0
-        } else {
-            self.ack.saturating_add(PUSHED_PIECES_MAX)
-        };
-        self.window.next(ring, pushed_end.max(window_end))
+        self.window.next(ring, pushed_end)
     }
 
     /// Whether the neighbour has yet to report a position or a start.

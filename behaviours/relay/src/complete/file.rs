@@ -24,6 +24,7 @@ pub(super) use self::state::{FlowFiles, SLOTS_MAX, SendTime};
 use self::state::{MEMORY_BYTES, SharedFile, depends_on_this};
 use super::{
     Complete, Role,
+    downstream::SyncState,
     ring::{Inserted, RingEntry, Storage},
 };
 use crate::{
@@ -46,7 +47,7 @@ use crate::{
 
 /// A node requests pieces up to this far beyond its position, as long as its memory allows.
 const AHEAD: Range<usize> = 32..MEMORY_BYTES / PAYLOAD_MAX;
-/// A piece keeps this hop limit, which no partner can lower, for the released nodes below.
+/// A piece keeps this hop limit, which no partner can lower, in case the tree must push it.
 const HOPS_MIN: u8 = 64;
 /// Pieces that may wait for a partner: 4 MiB, which bridges the pauses of the sending program.
 const UNDEALT_MAX: usize = 64;
@@ -385,13 +386,11 @@ impl Complete {
     }
 
     /// The number of full frames of a kept file that the source takes now.
-    ///
-    /// Receivers that fetch no pieces, such as released nodes, get the usual window.
     pub(super) fn file_allowance(&self, ctx: &Ctx<'_>) -> usize {
         let crowd = ctx.partners.as_ref().map(|partners| &partners.crowd);
         let undealt = crowd.map_or(0, |crowd| crowd.undealt(self.name.tag));
         let window = ctx.config.complete.window_bytes / PIECE_MAX;
-        let by_tree = window.saturating_sub(self.ring.outstanding(self.fastest_pushed()));
+        let by_tree = window.saturating_sub(self.ring.outstanding(self.stable));
         let by_demand = UNDEALT_MAX.saturating_sub(undealt).max(by_tree);
 
         let by_storage = if self.files.has_room() {
@@ -532,7 +531,8 @@ impl Complete {
             .iter()
             .map(|cursor| cursor.acked.saturating_add(1).max(first));
         let children = self.links.iter().filter(|link| {
-            link.peer().is_some() && !link.is_left_behind() && depends_on_this(ctx, link)
+            let may_depend = link.sync == SyncState::New || depends_on_this(ctx, link);
+            link.peer().is_some() && !link.is_left_behind() && may_depend
         });
         let children = children.map(|link| {
             link.reported
@@ -542,12 +542,6 @@ impl Complete {
                 .max(first)
         });
         sinks.chain(children).fold(position, u64::min)
-    }
-
-    /// The stable position, or the acknowledgement of a released child that is further.
-    fn fastest_pushed(&self) -> u64 {
-        let pushed = self.links.iter().filter(|link| !link.pulls);
-        pushed.map(|link| link.ack).fold(self.stable, u64::max)
     }
 
     fn replace_file(&mut self, ctx: &mut Ctx<'_>, file: SharedFile) {

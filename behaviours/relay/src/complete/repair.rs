@@ -22,9 +22,6 @@ use crate::{
     sink::LocalSink,
 };
 
-/// A released child gets a top for this many acknowledged pieces: a quarter of its window.
-const TOP_EVERY_PIECES: u64 = 32;
-
 /// Maximum ticks between digests to an unresponsive parent: 6 s.
 const BACKOFF_TICKS_MAX: u32 = 30;
 
@@ -51,7 +48,6 @@ impl Complete {
             return FrameResult::Duplicate;
         }
         // A child that needs earlier frames than the ring holds gets them from upstream.
-        self.links[index].pulls = ctx.peers.get(from).pulls;
         if let Some(needed) = self.links[index].first_needed(digest)
             && self.files.rewinds_for(ctx, &self.links[index], needed)
         {
@@ -67,15 +63,11 @@ impl Complete {
         }
         let link = &mut self.links[index];
         let is_first = link.sync != SyncState::Confirmed;
-        let before = link.ack;
         link.on_digest(ctx, &self.ring, digest, hop_received);
-        // A released child frees its ring only on a top, and drops the frames that do not fit.
-        let must_evict = !link.pulls && link.ack / TOP_EVERY_PIECES > before / TOP_EVERY_PIECES;
         // The child needs a top unless the ring can serve its position directly.
         let (position, floor) = (digest.position, link.window.floor);
         if position.is_none_or(|at| self.ring.available_from(at.max(floor)) != at)
             || (is_first && self.files.latest.is_some())
-            || (must_evict && self.has_pieces())
         {
             self.queue_top(ctx, index);
         }
@@ -267,7 +259,7 @@ impl Complete {
     pub(crate) fn write_top(&mut self, ctx: &mut Ctx<'_>, peer: PeerIndex, out: &mut BytesMut) {
         self.files.write_file_note(ctx, peer, out);
 
-        let (here, has_pieces) = (Presence::Here(peer), self.has_pieces());
+        let here = Presence::Here(peer);
         let Some(link) = self
             .links
             .iter_mut()
@@ -282,14 +274,8 @@ impl Complete {
         let needs_digest = (link.is_unconfirmed() && has_start)
             || link.is_behind(&self.ring)
             || link.top.stable_seen < self.stable;
-        // A released child evicts only stable frames, and would wait for the slowest member.
-        let own = if has_pieces && !link.pulls {
-            link.ack
-        } else {
-            0
-        };
         let top = Top {
-            stable: self.stable.max(own),
+            stable: self.stable,
             start: link
                 .start
                 .filter(|_| self.ring.position().is_some())

@@ -403,7 +403,7 @@ impl Complete {
             Some(statement) if statement.incarnation >= incarnation(seq) => {
                 statement.is_missed(ctx.now, next, cursor.since)
             }
-            // A released node hides the end, which a sink that has been away may have missed.
+            // The end is unknown, and a sink that has been away may have missed it.
             Some(_) | None => cursor.is_returning,
         }
     }

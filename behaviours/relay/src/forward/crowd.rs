@@ -53,8 +53,8 @@ impl Forward {
         self.crowd_at(*self.slots.get(&overlay)?).map(Crowd::status)
     }
 
-    /// For each overlay in which pieces flow: the children that fetch them, and so cost the tree no
-    /// upload.
+    /// For each overlay in which pieces flow: the children, which fetch them and so cost the tree
+    /// no upload.
     pub fn fetching_children(&self) -> BTreeMap<OverlayId, BTreeSet<NodeId>> {
         let overlays = self
             .overlays
@@ -66,9 +66,8 @@ impl Forward {
                 .edges
                 .children
                 .iter()
-                .map(|&child| self.peers.get(child));
-            let fetching = children.filter(|child| child.pulls).map(|child| child.id);
-            (overlay.id, fetching.collect())
+                .map(|&child| self.peers.get(child).id);
+            (overlay.id, children.collect())
         });
         with_children.collect()
     }
@@ -263,9 +262,7 @@ impl Forward {
         message: Message,
         stated_proof: &[u8],
     ) -> FrameResult {
-        let link = self.peers.get_mut(peer);
-        link.pulls = true;
-        let (me, from, step) = (self.me, link.id, message.step);
+        let (me, from, step) = (self.me, self.peers.get(peer).id, message.step);
 
         let accepted = self.with(now, id, |overlay, ctx| {
             let keys = [Some(ctx.keys.current), ctx.keys.former.map(|(key, _)| key)];

@@ -11,10 +11,7 @@ use crate::{
     config,
     digest::{Digest, Top},
     flow::FlowRef,
-    header::{
-        BODY_BYTES, FLAG_PIECE, FLAG_PULLS, FrameKind, Header, is_parallel, low, sealed, u32_at,
-        u64_at,
-    },
+    header::{BODY_BYTES, FLAG_PIECE, FrameKind, Header, is_parallel, low, sealed, u32_at, u64_at},
     overlay::failover::wire::{EDGE_TAG, EdgeMessage},
     peer::{
         PeerIndex, PendingControl,
@@ -40,9 +37,7 @@ impl Forward {
             self.peers
                 .get_mut(peer)
                 .on_hop(now, config::GAP_DELAY, hop_seq, header.hop_clock);
-        if header.kind != FrameKind::Data {
-            self.peers.get_mut(peer).pulls |= header.flags & FLAG_PULLS != 0;
-        } else if header.flags & FLAG_PIECE != 0 {
+        if header.kind == FrameKind::Data && header.flags & FLAG_PIECE != 0 {
             self.doubt_clock(now, peer, transit);
             return self.on_piece(now, peer, &header, frame, transit);
         }
@@ -124,7 +119,7 @@ impl Forward {
         verdict.unwrap_or(FrameResult::Dropped)
     }
 
-    /// Handles a keepalive. One that cannot be decoded may come from a later release.
+    /// Handles a keepalive.
     pub(super) fn on_keepalive(
         &mut self,
         now: Time,
@@ -263,7 +258,6 @@ impl Forward {
             FrameKind::Ack | FrameKind::Cannot | FrameKind::Nack => {
                 return self.on_reply(now, at, peer, header, &frame);
             }
-            FrameKind::Parity => None,
         };
         verdict.unwrap_or(FrameResult::Dropped)
     }

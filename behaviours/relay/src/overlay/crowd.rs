@@ -164,7 +164,6 @@ impl OpenOverlay {
         if let Some(failover) = &mut self.failover {
             failover.on_frame(ctx);
         }
-        let targets = self.targets(at.stream as usize).to_vec();
         match existing_flow(&mut self.streams, at) {
             Some(Flow::Complete(flow)) => {
                 flow.on_piece(ctx, peer, header, frame, transit, &mut self.sinks)
@@ -172,7 +171,6 @@ impl OpenOverlay {
             Some(Flow::Timed(flow)) => {
                 let mut routes = PieceRoutes {
                     key: &key,
-                    targets: &targets,
                     sinks: &mut self.sinks,
                 };
                 flow.on_piece(ctx, peer, header, frame, transit, &mut routes)
@@ -325,17 +323,12 @@ impl OpenOverlay {
         }
     }
 
-    /// The number of partners that get a copy of each piece of the local stream in slot `stream`.
-    /// Each released neighbour takes one of the policy's copies.
-    pub(super) fn dealt_copies(&self, ctx: &Ctx<'_>, stream: usize) -> usize {
+    /// The number of partners that get a copy of each piece of a local stream.
+    pub(super) fn dealt_copies(&self, ctx: &Ctx<'_>) -> usize {
         if !self.has_piece_streams() || !ctx.config.keys.can_sign() || ctx.partners.is_none() {
             return 0;
         }
-        let pushed = self
-            .targets(stream)
-            .iter()
-            .filter(|&&peer| !ctx.peers.get(peer).pulls);
-        usize::from(self.policy.piece_copies).saturating_sub(pushed.count())
+        self.policy.piece_copies.into()
     }
 
     const fn has_piece_streams(&self) -> bool {

@@ -351,7 +351,6 @@ impl OpenOverlay {
                 let may = route?.is_outbound(peer);
                 (may || !self.edges.children.contains(&peer)).then_some(may)
             }
-            FrameKind::Parity => None,
         }
     }
 

@@ -10,8 +10,8 @@
 //! the recent frames that are missing there, followed by the new ones. Frames thus arrive once and
 //! in order, at the pace of any other frame.
 //!
-//! Earlier releases ignore both messages. They promise nothing, so they are never silent, and they
-//! receive frames after [`HOLDINGS_TIMEOUT`].
+//! A neighbour whose policy lacks failover sends neither message. It promises nothing, so it is
+//! never silent, and it receives frames after [`HOLDINGS_TIMEOUT`].
 
 mod watch;
 pub(crate) mod wire;

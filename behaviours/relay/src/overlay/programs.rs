@@ -63,7 +63,7 @@ impl OpenOverlay {
                 .check_signing(ctx, self.slot, frames.len())?;
         }
         let targets = self.targets(at.stream as usize).to_vec();
-        let copies = self.dealt_copies(ctx, at.stream as usize);
+        let copies = self.dealt_copies(ctx);
         if copies > 0 {
             self.join_stream(ctx, at);
         }

@@ -1,6 +1,6 @@
 //! Queries and reports on one link, and the window that they open.
 //!
-//! All are tops with the flow tag 0, which earlier releases drop. All fields are little-endian.
+//! All are tops with the flow tag 0. All fields are little-endian.
 //!
 //! | frame | sequence number | payload |
 //! |---|---|---|
@@ -39,7 +39,7 @@ const BASE_MEMORY: Duration = Duration::from_secs(300);
 const FRESH: Duration = Duration::from_millis(500);
 /// A link without frames for this long can be a witness. An unanswered query is repeated after it.
 const QUIET: Duration = Duration::from_secs(1);
-/// A peer that has never answered is taken for an earlier release after queries for this long.
+/// A peer that has never answered counts as mute after queries for this long.
 const MUTE_AFTER: Duration = Duration::from_secs(2);
 
 /// A peer's answer to a query.

@@ -46,8 +46,10 @@ impl Timed {
     ) {
         let (now, to) = (ctx.now, ctx.peers.get_mut(peer));
         let is_needed = |item: &&Queued| {
-            let is_fetched = item.is_dealt && to.pulls;
-            to.up && item.hop_limit > 0 && !is_fetched && !received.has(tag_and_seq(&item.frame).1)
+            to.up
+                && item.hop_limit > 0
+                && !item.is_dealt
+                && !received.has(tag_and_seq(&item.frame).1)
         };
         let mut missing: Vec<&Queued> = self.recent.since(now, age).filter(is_needed).collect();
         // A sink skips the frames below the first one that it receives.

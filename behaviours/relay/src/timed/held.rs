@@ -11,7 +11,7 @@ use crate::bulk::piece;
 
 /// A longer deadline does not make a node keep pieces, or wait for them, any longer.
 pub(super) const LIFETIME_MAX: Duration = Duration::from_secs(16);
-/// A waiting piece keeps a quarter of its time, up to this, to reach programs and released nodes.
+/// A waiting piece keeps a quarter of its time, up to this, to reach programs.
 const RESERVE_MAX: Duration = Duration::from_secs(1);
 
 /// The pieces of one stream.

@@ -23,7 +23,7 @@ use crate::{
     sink::{LocalSink, start::FlowStart},
 };
 
-/// Silence after which a fetch is given up. Older releases never answer.
+/// Silence after which a fetch is given up.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The top that ends a reply. Other tops of a timed flow have no `heard`.

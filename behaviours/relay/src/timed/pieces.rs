@@ -27,8 +27,7 @@ use crate::{
     },
     peer::PeerIndex,
     queue::{Queued, left_units},
-    route::FrameCopy,
-    signature::is_piece_of,
+    route::signature::is_piece_of,
     sink::LocalSink,
     source::data_header,
 };
@@ -41,7 +40,6 @@ const BYTES_MAX: usize = 32 << 20;
 #[derive(Debug)]
 pub(crate) struct PieceRoutes<'a> {
     pub(crate) key: &'a VerifyingKey,
-    pub(crate) targets: &'a [PeerIndex],
     pub(crate) sinks: &'a mut [LocalSink],
 }
 
@@ -151,7 +149,7 @@ impl Timed {
         };
         self.accept(ctx, Some(from), header.seq, piece);
         self.rebuild(ctx, header.seq, routes.key);
-        self.unpack(ctx, routes.targets, routes.sinks);
+        self.unpack(ctx, routes.sinks);
         FrameResult::Accepted
     }
 
@@ -189,13 +187,8 @@ impl Timed {
     }
 
     /// Gives up on overdue pieces, and drops the expired ones. Returns whether any remain.
-    pub(super) fn tick_pieces(
-        &mut self,
-        ctx: &mut Ctx<'_>,
-        targets: &[PeerIndex],
-        sinks: &mut [LocalSink],
-    ) -> bool {
-        self.unpack(ctx, targets, sinks);
+    pub(super) fn tick_pieces(&mut self, ctx: &mut Ctx<'_>, sinks: &mut [LocalSink]) -> bool {
+        self.unpack(ctx, sinks);
 
         let unused = self.deadline.saturating_sub(LIFETIME_MAX);
         let held = self.pieces.iter().flat_map(|pieces| &pieces.held);
@@ -373,7 +366,7 @@ impl Timed {
     }
 
     /// Passes on the frames of all pieces that are next in order, or have waited long enough.
-    fn unpack(&mut self, ctx: &mut Ctx<'_>, targets: &[PeerIndex], sinks: &mut [LocalSink]) {
+    fn unpack(&mut self, ctx: &mut Ctx<'_>, sinks: &mut [LocalSink]) {
         let now = ctx.now;
         while let Some(pieces) = &mut self.pieces
             && let Some((number, missed)) = pieces.next_ready(now, self.deadline)
@@ -400,20 +393,13 @@ impl Timed {
                     is_dealt: true,
                     ..Queued::new(now, frame, expires, config::HOPS_MAX)
                 };
-                self.on_unpacked(ctx, record.seq, item, targets, sinks);
+                self.on_unpacked(ctx, record.seq, item, sinks);
             }
         }
     }
 
-    /// Passes a frame to the sinks, and to the neighbours that cannot fetch it.
-    fn on_unpacked(
-        &mut self,
-        ctx: &mut Ctx<'_>,
-        seq: u64,
-        item: Queued,
-        targets: &[PeerIndex],
-        sinks: &mut [LocalSink],
-    ) {
+    /// Passes a frame to the sinks.
+    fn on_unpacked(&mut self, ctx: &mut Ctx<'_>, seq: u64, item: Queued, sinks: &mut [LocalSink]) {
         if self.source.next().is_some() || self.window.mark(seq) != DedupResult::First {
             self.stats.duplicates += 1;
             return;
@@ -421,13 +407,6 @@ impl Timed {
         self.stats.bytes += (item.frame.len() - BODY_BYTES) as u64;
         self.stats.frames += 1;
 
-        let copy = FrameCopy {
-            seq,
-            epoch: 0,
-            from: None,
-            item: &item,
-        };
-        self.flood(ctx, copy, targets);
         let age = self.deadline.saturating_sub(item.expires - ctx.now);
         self.keep(ctx, seq, &item.frame, age, sinks);
 

@@ -6,7 +6,6 @@
 //!
 //! A child of the source without sinks *declines* the frames of a plan that serves all its own
 //! children. Declining epoch 0 withdraws all reports, as a sink does if its plans deliver nothing.
-//! Released parents ignore both.
 
 use std::time::Duration;
 

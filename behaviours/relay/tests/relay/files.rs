@@ -359,20 +359,6 @@ fn spools_and_partners_go_after_the_keeping_time() {
 }
 
 #[test]
-fn released_children_get_the_file_in_order() {
-    let mut net = network();
-    let tree = [None, Some(0), Some(0), Some(1), Some(1), Some(0)];
-    net.nodes[4].is_released = true;
-    net.nodes[5].is_released = true;
-    net.start(&tree, MEMBERS);
-    publish(&mut net, LONG);
-    net.run_for(ms(10_000));
-
-    assert_whole_at(&net, MEMBERS, LONG);
-    assert_eq!([net.sends[&(1, 4)], net.sends[&(0, 5)]], [LONG; 2]);
-}
-
-#[test]
 fn forged_piece_is_discarded_and_its_sender_dropped() {
     let mut net = started(MEMBERS);
     net.tamper = Some(Box::new(|piece| {

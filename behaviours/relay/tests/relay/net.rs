@@ -77,8 +77,6 @@ pub(crate) struct Node {
     /// The result of each received frame.
     pub(crate) verdicts: Vec<FrameResult>,
     pub(crate) disk: TestDisk,
-    /// Whether it acts as a release without crowds.
-    pub(crate) is_released: bool,
 }
 
 pub(crate) struct Net {
@@ -188,7 +186,6 @@ impl Net {
                 stuck: Vec::new(),
                 verdicts: Vec::new(),
                 disk: TestDisk::default(),
-                is_released: false,
             });
         }
         net

@@ -28,8 +28,7 @@ fn network() -> Net {
 /// Builds the tree, and lets the members find partners.
 fn start(net: &mut Net) {
     for node in 0..net.nodes.len() {
-        let copies = u8::from(!net.nodes[node].is_released);
-        let policy = Policy::implied(CLASS).with_failover().with_pieces(copies);
+        let policy = Policy::implied(CLASS).with_failover().with_pieces(1);
         let overlay = OVERLAY;
         net.command(node, Command::Policy { overlay, policy });
     }
@@ -97,18 +96,6 @@ fn small_frames_share_pieces_and_keep_their_order() {
 
     MEMBERS.for_each(|node| assert_eq!(net.numbers(node), range(0..300), "node {node}"));
     assert!(net.stats(0, 0).copies < 60);
-}
-
-#[test]
-fn released_child_gets_the_stream_in_order() {
-    let mut net = network();
-    net.nodes[7].is_released = true;
-    start(&mut net);
-    let frames = send_bursts(&mut net, 5);
-
-    MEMBERS.for_each(|node| net.assert_whole(node, frames));
-    assert_eq!(net.sends[&(3, 7)], frames);
-    net.assert_no_offence();
 }
 
 #[test]

@@ -1,8 +1,8 @@
-//! The note on a file, which precedes each top for a child that fetches pieces.
+//! The note on a file, which precedes each top.
 //!
 //! It is an edge frame with the sequence number [`FileNote::SEQ`]. Its payload has eight numbers
 //! (u64, little-endian), in the order of the fields; all bits set stands for `None`. Times are in
-//! milliseconds. Further bytes are ignored, for the sake of later releases.
+//! milliseconds.
 
 use std::time::Duration;
 
@@ -39,9 +39,9 @@ pub(crate) struct FileNote {
 impl FileNote {
     pub(crate) const SEQ: u64 = u64::MAX - 4;
 
-    /// Returns `None` for a short or inconsistent payload.
+    /// Returns `None` for a payload of another length, or an inconsistent one.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let bytes = bytes.get(..8 * FIELDS)?;
+        let bytes: &[u8; 8 * FIELDS] = bytes.try_into().ok()?;
         let [flow, first, floor, end, length, age, closed, previous] =
             std::array::from_fn(|index| u64_at(bytes, 8 * index));
         let optional = |number: u64| (number != u64::MAX).then_some(number);
@@ -88,7 +88,7 @@ impl FlowFiles {
         peer: PeerIndex,
         out: &mut BytesMut,
     ) {
-        let Some(file) = self.latest.as_ref().filter(|_| ctx.peers.get(peer).pulls) else {
+        let Some(file) = &self.latest else {
             return;
         };
 
@@ -127,15 +127,13 @@ mod tests {
     };
 
     #[test]
-    fn note_survives_its_encoding_and_further_bytes() {
-        let mut bytes = NOTE.encode();
-        assert_eq!(bytes[31..42], [255, 9, 0, 0, 0, 0, 0, 0, 0, 2, 1]);
-        bytes.push(0);
-        assert_eq!(FileNote::decode(&bytes), Some(NOTE));
+    fn note_survives_its_encoding() {
+        assert_eq!(FileNote::decode(&NOTE.encode()), Some(NOTE));
     }
 
     #[test]
-    fn rejects_short_and_inconsistent_notes() {
+    fn rejects_short_long_and_inconsistent_notes() {
+        assert_eq!(FileNote::decode(&[NOTE.encode(), vec![0]].concat()), None);
         assert_eq!(FileNote::decode(&NOTE.encode()[1..]), None);
         for note in [
             FileNote { first: 0, ..NOTE },

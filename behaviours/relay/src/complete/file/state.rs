@@ -363,5 +363,5 @@ impl SendTime {
 
 pub(super) fn depends_on_this(ctx: &Ctx<'_>, link: &Downstream) -> bool {
     let crowd = ctx.partners.as_ref().map(|partners| &partners.crowd);
-    !link.pulls || crowd.is_some_and(|crowd| crowd.is_dependent(link.id))
+    crowd.is_some_and(|crowd| crowd.is_dependent(link.id))
 }

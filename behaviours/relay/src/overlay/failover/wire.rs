@@ -1,7 +1,7 @@
 //! The payload of the control frame that tree neighbours exchange for failover.
 //!
 //! The frame is a top with the flow tag [`EDGE_TAG`], and the overlay's id as its sequence number.
-//! Earlier releases drop it like any frame of an unknown flow. All fields are little-endian.
+//! All fields are little-endian.
 //!
 //! | bytes | content |
 //! |---|---|

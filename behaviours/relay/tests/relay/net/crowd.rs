@@ -1,19 +1,17 @@
-//! The driver's part in a crowd on the test network: samples, dials and disks. Also released nodes,
-//! and faults that affect only pieces.
+//! The driver's part in a crowd on the test network: samples, dials and disks. Also faults that
+//! affect only pieces.
 
 use bytes::Bytes;
 use opus_core::Contact;
 use opus_relay::{
-    CROWD_MESSAGE_SEQ, Command, Config, CrowdCommand, DiskJob, DiskResult, Event, FrameKind,
-    Header, MemoryDisk, PartnerCandidate,
+    Command, Config, CrowdCommand, DiskJob, DiskResult, Event, FrameKind, Header, MemoryDisk,
+    PartnerCandidate,
 };
 
 use super::{Net, OVERLAY, id};
 
 pub(crate) const FLAG_PIECE: u16 = 8_192;
 pub(crate) const FLAG_PARITY: u16 = 16_384;
-const FLAG_PULLS: u16 = 32_768;
-const FILE_NOTE_SEQ: u64 = u64::MAX - 4;
 
 /// May alter a piece, and returns whether it arrives.
 pub(crate) type Tamper = Box<dyn FnMut(&mut PieceInFlight) -> bool>;
@@ -121,10 +119,6 @@ impl Net {
             return Some(frame);
         };
 
-        if self.nodes[from].is_released || self.nodes[to].is_released {
-            return Some(without_crowd(&header, frame));
-        }
-
         let is_piece = header.kind == FrameKind::Data && header.flags & FLAG_PIECE != 0;
         let (Some(tamper), true) = (&mut self.tamper, is_piece) else {
             return Some(frame);
@@ -138,20 +132,4 @@ impl Net {
         };
         tamper(&mut piece).then(|| [head, &piece.body].concat().into())
     }
-}
-
-/// A frame from or for a released node. That node neither sets nor reads `FLAG_PULLS`, and takes
-/// the edge frames of a crowd for keepalives of an unknown overlay.
-fn without_crowd(header: &Header, frame: Bytes) -> Bytes {
-    if header.kind == FrameKind::Data {
-        assert_eq!(header.flags & FLAG_PIECE, 0, "a released node got a piece");
-        return frame;
-    }
-
-    let mut bytes = frame.to_vec();
-    bytes[18..20].copy_from_slice(&(header.flags & !FLAG_PULLS).to_le_bytes());
-    if header.flow == 0 && [CROWD_MESSAGE_SEQ, FILE_NOTE_SEQ].contains(&header.seq) {
-        bytes[28..36].copy_from_slice(&(!OVERLAY.0).to_le_bytes());
-    }
-    bytes.into()
 }

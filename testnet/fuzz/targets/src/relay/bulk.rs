@@ -1,7 +1,7 @@
 //! Files and streams for the forwarding core: notes on files, crowd messages, pieces and parity.
 //!
 //! The input also plays the source, so it gets valid signatures and proofs for arbitrary content.
-//! Node 1 is the source and the parent. Node 2 is a child that acts as a released node.
+//! Node 1 is the source and the parent. Node 2 is a child.
 
 use std::{hash::DefaultHasher, time::Duration};
 
@@ -23,7 +23,6 @@ use crate::{
 
 const FLAG_PIECE: u16 = 8_192;
 const FLAG_PARITY: u16 = 16_384;
-const FLAG_PULLS: u16 = 32_768;
 const FILE_NOTE_SEQ: u64 = u64::MAX - 4;
 const DEADLINE: Duration = Duration::from_secs(4);
 /// [`DEADLINE`] in the unit of a header.
@@ -188,7 +187,7 @@ impl BulkMember {
 
         let header = Header {
             flow: 0,
-            ..self.header(FrameKind::Top, FLAG_PULLS, FILE_NOTE_SEQ)
+            ..self.header(FrameKind::Top, 0, FILE_NOTE_SEQ)
         };
         let payload = fields.map(u64::to_le_bytes).concat();
         let cut = if draw.share(1) { draw.below(56) } else { 0 };
@@ -207,7 +206,7 @@ impl BulkMember {
 
         let payload = fields.into_iter().chain([start, end]);
         let payload: Vec<u8> = payload.flat_map(u64::to_le_bytes).collect();
-        let header = self.header(FrameKind::Top, FLAG_COMPLETE | FLAG_PULLS, end);
+        let header = self.header(FrameKind::Top, FLAG_COMPLETE, end);
         self.receive(self.source, &header, &payload);
     }
 
