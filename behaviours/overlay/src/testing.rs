@@ -259,7 +259,7 @@ fn offer(draw: &mut Draw<'_>) -> ParentOffer {
     }
 }
 
-fn standing(draw: &mut Draw<'_>) -> TreePosition {
+pub(crate) fn standing(draw: &mut Draw<'_>) -> TreePosition {
     TreePosition {
         progress: None,
         hint: draw.contact().hint,
@@ -312,7 +312,7 @@ fn answer(draw: &mut Draw<'_>) -> SwitchDecision {
     }
 }
 
-fn down(draw: &mut Draw<'_>) -> Down {
+pub(crate) fn down(draw: &mut Draw<'_>) -> Down {
     let hop = |draw: &mut Draw<'_>, index| Hop {
         contact: if index >= HINTED_HOPS && draw.is_longest() {
             Contact::bare(draw.node())
@@ -363,7 +363,7 @@ fn down(draw: &mut Draw<'_>) -> Down {
     down
 }
 
-fn up(draw: &mut Draw<'_>) -> Up {
+pub(crate) fn up(draw: &mut Draw<'_>) -> Up {
     Up {
         cap: draw.maybe(Draw::any),
         room: draw.flag(),

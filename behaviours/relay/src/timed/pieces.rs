@@ -27,7 +27,7 @@ use crate::{
     },
     peer::PeerIndex,
     queue::{Queued, left_units},
-    route::signature::is_piece_of,
+    signature::is_piece_of,
     sink::LocalSink,
     source::data_header,
 };

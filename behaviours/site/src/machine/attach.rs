@@ -12,7 +12,7 @@ use crate::{
     },
     command::{AttachOptions, Ending, Event, Refusal},
     help::{self, HelpRequest},
-    membership::{Membership, Phase},
+    membership::{Membership, Phase, census},
     policy::Restraint,
     routes::holders,
     timer::Timer,

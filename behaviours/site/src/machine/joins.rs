@@ -24,7 +24,7 @@ pub(super) fn on_join(site: &mut Site, now: Time, join: JoinRequest) {
         Ok(welcome) => {
             site.ctx.send(from, welcome);
             site.if_member(overlay, |membership, ctx| {
-                census::send(membership, ctx, from)
+                census::send(membership, ctx, from);
             });
             site.plans().on_reconnect(now, from);
         }

@@ -64,7 +64,7 @@ pub(super) fn release_partners(ctx: &mut Ctx, overlay: OverlayId) {
 }
 
 /// The copies of each piece that a sender's node deals, if the application's frames are pieces.
-pub(crate) fn piece_copies(spec: &Spec) -> Option<u8> {
+pub(super) fn piece_copies(spec: &Spec) -> Option<u8> {
     spec.sender_copies()
         .filter(|_| spec.sla.deadline_ms >= DEADLINE_MS_MIN)
 }

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     ctx::Ctx,
-    membership::{Membership, Memberships, crowd::piece_copies},
+    membership::{Membership, Memberships},
     plans::Assignments,
     policy::Restraint,
     wire::{Role, Uplink},
