@@ -367,6 +367,7 @@ impl MessageReader<'_> {
 
 #[cfg(test)]
 mod tests {
+    use opus_core::testing::Golden;
     use proptest::prelude::*;
 
     use super::*;
@@ -409,17 +410,38 @@ mod tests {
     }
 
     #[test]
-    fn encoding_matches_the_golden_bytes() {
-        let golden = [
-            &[5, 40, 1, 0xac, 2, 7, 0, 0, 0, 0, 0, 0, 0, 27][..],
-            &[0x80, 0x80, 0x80, 0x80, 0x80, 0x60, 5],
-            &[0x85, 0x80, 0x80, 0x80, 0x80, 0x60, 0x80, 4],
-            &[0x80, 0x80, 0x80, 0x80, 0xc0, 1, 1, 0, 2, 0, 0, 0, 0, 0, 0],
-            &[1, 0x89, 0x80, 0x80, 0x80, 0x80, 0x60, 4],
-            &[2, 0x86, 0x80, 0x80, 0x80, 0x80, 0x60, 3, 1, 2],
-        ];
-        assert_eq!(encoded(&sample()), golden.concat());
-        assert_eq!(Message::decode(&golden.concat()).unwrap(), sample());
+    fn messages_match_their_golden_bytes() {
+        let mut reply = sample();
+        reply.step = PartnerStep::Greeting {
+            age: Duration::ZERO,
+            is_reply: true,
+        };
+        reply.standing.is_alone = true;
+        reply.notes[0].refusals = vec![3];
+        let stalled = |feeding| Message {
+            standing: Standing {
+                is_stalled: true,
+                feeding,
+                ..Standing::default()
+            },
+            ..Message::default()
+        };
+
+        let mut golden = Golden::new("crowd");
+        for (label, message) in [
+            ("greeting", sample()),
+            ("reply", reply),
+            ("farewell", Message::FAREWELL),
+            ("fed", stalled(Feeding::Fed)),
+            ("pressed", stalled(Feeding::Pressed)),
+            ("assisting", stalled(Feeding::Assisting)),
+            ("returning", stalled(Feeding::Returning)),
+        ] {
+            let bytes = encoded(&message);
+            assert_eq!(Message::decode(&bytes).unwrap(), message);
+            golden = golden.bytes(label, &bytes);
+        }
+        golden.check();
     }
 
     #[test]

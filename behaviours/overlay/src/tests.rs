@@ -6,6 +6,7 @@ mod census;
 mod crowding;
 mod failover;
 mod faults;
+mod golden;
 mod hostile;
 mod price;
 mod refusals;

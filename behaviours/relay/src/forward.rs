@@ -24,6 +24,8 @@ use crate::{
 
 mod crowd;
 mod early;
+#[cfg(test)]
+mod golden;
 mod receive;
 mod tables;
 mod transmit;

@@ -444,19 +444,8 @@ mod tests {
     }
 
     #[test]
-    fn header_has_the_specified_layout() {
-        let head = header().write(2);
-        assert_eq!(head[0..4], 62_u32.to_le_bytes());
-        assert_eq!(head[4], 7);
-        assert_eq!(head[8], 9);
-        assert_eq!(head[12..16], 40_000_u32.to_le_bytes());
-        assert_eq!((head[16], head[17], head[18], head[19]), (64, 0, 0, 0));
-        assert_eq!((head[20], head[21], head[22]), (1, 0, 8));
-        assert_eq!(head[24..32], [8, 7, 6, 5, 4, 3, 2, 1]);
-        assert_eq!(head[32..40], (3_u64 << 40 | 1).to_le_bytes());
-        assert_eq!(head[40..44], [1, 2, 0, 0]);
-        assert_eq!(head[44], 77);
-        assert_eq!(Header::read(&head[4..]), Ok(header()));
+    fn header_survives_its_encoding() {
+        assert_eq!(Header::read(&header().write(2)[4..]), Ok(header()));
     }
 
     #[test]

@@ -65,6 +65,8 @@ mod command;
 mod config;
 mod ctx;
 pub mod gateways;
+#[cfg(test)]
+mod golden;
 pub mod help;
 pub mod keys;
 pub mod lending;

@@ -15,7 +15,9 @@
 
 use std::time::Duration;
 
-use opus_core::{Contact, Deadline, Input, Machine, NodeId, Output, OverlayId, Seed, Time};
+use opus_core::{
+    Contact, Deadline, Input, Machine, NodeId, Offence, Output, OverlayId, Seed, Time,
+};
 
 use crate::{
     apps::sync,

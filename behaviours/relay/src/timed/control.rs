@@ -443,3 +443,26 @@ impl Timed {
         self.served.forget(peer);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use opus_core::testing::Golden;
+
+    use super::*;
+
+    #[test]
+    fn requests_match_their_golden_bytes() {
+        let request = |request| Digest {
+            requested_start: Some(request),
+            ack: 9,
+            ..Digest::default()
+        };
+
+        Golden::new("timed")
+            .bytes("graft", &request(GRAFT).encode())
+            .bytes("prune", &request(PRUNE).encode())
+            .bytes("decline", &request(DECLINE).encode())
+            .bytes("end-of-kept", &END.encode())
+            .check();
+    }
+}

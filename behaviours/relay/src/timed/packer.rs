@@ -194,6 +194,8 @@ pub(super) fn records(content: &[u8]) -> impl Iterator<Item = PackedFrame<'_>> {
 
 #[cfg(test)]
 mod tests {
+    use opus_core::testing::Golden;
+
     use super::*;
     use crate::header::FrameKind;
 
@@ -204,6 +206,27 @@ mod tests {
             ..Header::control(Time::ZERO, 0, FrameKind::Data, 1)
         };
         packer.add(Time::from_millis(ms), &header, content)
+    }
+
+    #[test]
+    fn pieces_and_parity_match_their_golden_bytes() {
+        let mut packer = Packer::new(7);
+        let mut golden = Golden::new("stream_piece");
+
+        for index in 0..GROUP_MIN as u64 {
+            add(&mut packer, 10 * index, 7 + 2 * index, b"one");
+            add(&mut packer, 10 * index, 8 + 2 * index, b"second");
+            let content = packer.close().unwrap().content;
+            packer.next_number += 1;
+            packer.protect(Time::ZERO, &[&[0; BODY_BYTES], &content[..]].concat());
+            if index < 2 {
+                golden = golden.bytes("data", &content);
+            }
+        }
+
+        golden
+            .bytes("parity", &packer.take_parity().unwrap().content)
+            .check();
     }
 
     #[test]

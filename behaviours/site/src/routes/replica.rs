@@ -135,7 +135,7 @@ impl Replica {
     }
 
     /// Returns the entry for a sampled list, with the whole weight factor, 0 to 1.
-    pub(super) fn with_factor(&self, factor: f32) -> Self {
+    pub(crate) fn with_factor(&self, factor: f32) -> Self {
         Self {
             balance: Some(self.balance.unwrap_or(self.pull)),
             pull: to_fixed_point(factor, u16::MAX),

@@ -113,6 +113,8 @@ impl FlowFiles {
 
 #[cfg(test)]
 mod tests {
+    use opus_core::testing::Golden;
+
     use super::*;
 
     const NOTE: FileNote = FileNote {
@@ -127,7 +129,20 @@ mod tests {
     };
 
     #[test]
-    fn note_survives_its_encoding() {
+    fn note_matches_its_golden_bytes() {
+        Golden::new("file_note")
+            .bytes("number", &FileNote::SEQ.to_le_bytes())
+            .bytes("note", &NOTE.encode())
+            .bytes(
+                "ended",
+                &FileNote {
+                    end: Some(5),
+                    ..NOTE
+                }
+                .encode(),
+            )
+            .check();
+
         assert_eq!(FileNote::decode(&NOTE.encode()), Some(NOTE));
     }
 

@@ -93,18 +93,37 @@ impl EdgeMessage {
 
 #[cfg(test)]
 mod tests {
+    use opus_core::testing::Golden;
+
     use super::*;
 
-    #[test]
-    fn decodes_only_whole_messages() {
-        let message = EdgeMessage {
+    fn sample() -> EdgeMessage {
+        EdgeMessage {
             promise: Duration::from_millis(29_850),
             holdings: Some(Holdings {
                 is_request: true,
                 age: Duration::from_secs(7),
                 flows: [(5, ReceivedFrames { top: 9, before: 6 })].into(),
             }),
+        }
+    }
+
+    #[test]
+    fn keepalives_match_their_golden_bytes() {
+        let plain = EdgeMessage {
+            holdings: None,
+            ..sample()
         };
+
+        Golden::new("keepalive")
+            .bytes("keepalive", &plain.encode())
+            .bytes("holdings", &sample().encode())
+            .check();
+    }
+
+    #[test]
+    fn decodes_only_whole_messages() {
+        let message = sample();
         let bytes = message.encode();
         let is_valid = |&len: &usize| EdgeMessage::decode(&bytes[..len]).is_some();
         let valid: Vec<usize> = (0..=bytes.len()).filter(is_valid).collect();
