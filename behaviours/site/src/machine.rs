@@ -15,7 +15,9 @@
 
 use std::time::Duration;
 
-use opus_core::{Contact, Deadline, Input, Machine, NodeId, Output, OverlayId, Seed, Time};
+use opus_core::{
+    Contact, Deadline, Input, Machine, NodeId, Offence, Output, OverlayId, Seed, Time,
+};
 
 use crate::{
     apps::sync,
@@ -159,9 +161,11 @@ impl Site {
                 hash,
             } => {
                 let differs = more && hash.is_none_or(|hash| hash != ctx.directory.hash());
-                sync::on_digest(ctx, now, from, &entries, differs);
+                sync::on_digest(ctx, from, &entries, differs);
             }
             Message::Pull { items, after } => sync::on_pull(ctx, from, &items, after),
+            Message::Refresh { overlay } => sync::on_refresh(ctx, from, overlay),
+            Message::Refreshed => ctx.directory.refreshes.on_reply(now, from),
             Message::Have { signed, root } => {
                 if let Some(change) = sync::on_spec(ctx, from, signed.as_ref(), root.as_ref()) {
                     self.on_spec_change(now, change);
@@ -196,11 +200,7 @@ impl Site {
                 listed,
                 ..
             } if self.services.held.is_rooted_at(overlay, from) => {
-                // A released root lists only members. Without room for one, this node replaces it.
-                if held && listed.is_none() {
-                    holding::move_into_tree(self, now, overlay);
-                }
-                holders::on_root_answer(&mut self.router(), now, overlay, listed.filter(|_| held));
+                holders::on_root_answer(&mut self.router(), now, overlay, held.then_some(listed));
             }
             Message::Answer {
                 overlay,
@@ -208,7 +208,12 @@ impl Site {
                 former,
                 ..
             } => self.on_answer(now, from, overlay, held, former),
-            Message::Join(join) => joins::on_join(self, now, from, join),
+            Message::Join(join) | Message::JoinVia(join) if join.contact.id != from => {
+                ctx.penalise(from, Offence::Forged);
+            }
+            Message::Join(join) => joins::on_join(self, now, join),
+            Message::JoinVia(join) => proxy::pass_join(self, now, join),
+            Message::JoinFor(join) => joins::on_proxied_join(self, now, from, join),
             Message::Welcome(welcome) => joins::on_welcome(self, now, from, welcome),
             Message::Refuse {
                 overlay,
@@ -250,7 +255,6 @@ impl Site {
             Message::Senders {
                 overlay,
                 edition,
-                senders,
                 twice,
                 census,
                 permits,
@@ -258,9 +262,8 @@ impl Site {
                 if self.memberships.get(overlay).is_some() {
                     ctx.access.offer(&ctx.directory, overlay, &permits);
                 }
-                let list = SenderList::new(edition, senders, twice, census);
+                let list = SenderList::new(edition, twice, census);
                 self.if_member(overlay, |it, ctx| census::on_list(it, ctx, now, from, list));
-                joins::replace_old_root(self, now, overlay);
             }
             Message::Lost { overlay, root } => self.on_loss_notice(now, from, overlay, root),
             Message::Enlist {
@@ -269,12 +272,9 @@ impl Site {
             } => self.plans().on_enlist(now, from, overlay, &enlistment),
             Message::Enlisted {
                 overlay,
-                refused,
-                verifies,
+                refused: true,
                 ..
-            } if refused || verifies != self.ctx.directory.is_signed(overlay) => {
-                self.plans().on_refusal(now, from, overlay);
-            }
+            } => self.plans().on_refusal(now, from, overlay),
             Message::Enlisted {
                 overlay,
                 place,
@@ -461,4 +461,4 @@ impl Machine for Site {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

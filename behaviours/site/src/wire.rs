@@ -3,7 +3,6 @@
 use opus_apps::{Permit, SignedApp};
 use opus_core::{Contact, Limits, Malformed, NodeId, OverlayId, Wire};
 use opus_model::Position;
-use opus_overlay::Rate;
 use opus_probe::state::LinkStates;
 use opus_relay::FlowId;
 use serde::{Deserialize, Serialize};
@@ -11,11 +10,13 @@ use serde_bytes::{ByteArray, ByteBuf};
 
 pub(crate) use self::programs::is_valid_name;
 pub use self::{
+    join::{FormerSource, JoinRefusal, JoinRequest, ProxiedWelcome, Welcome},
     member::{Edition, MemberRow, MemberState, Role, Uplink},
     programs::{Census, Program, Programs, SenderRow},
 };
 use crate::routes::RouteMessage;
 
+mod join;
 mod member;
 mod programs;
 
@@ -67,6 +68,13 @@ pub enum Message {
         /// The last overlay of the page, if more follow.
         after: Option<OverlayId>,
     },
+    /// Requests one application, followed by `Refreshed`.
+    Refresh {
+        /// Its overlay.
+        overlay: OverlayId,
+    },
+    /// Ends the reply to `Refresh`, even if the sender lacks the application.
+    Refreshed,
     /// The spec and/or root announcement of one application. Sent in reply to a pull, and after a
     /// change.
     Have {
@@ -99,12 +107,16 @@ pub enum Message {
         /// Present if the sender keeps frames of its ended source, and will join the next root.
         #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
         former: Option<FormerSource>,
-        /// To a holder: whether its replica is registered. Absent from released nodes.
-        #[serde(rename = "l", default, skip_serializing_if = "Option::is_none")]
-        listed: Option<bool>,
+        /// To a holder: whether its replica is registered.
+        #[serde(rename = "l", default, skip_serializing_if = "std::ops::Not::not")]
+        listed: bool,
     },
     /// To the root: requests admission to the overlay.
     Join(JoinRequest),
+    /// To a proxy: asks it to pass the sender's join to the root.
+    JoinVia(JoinRequest),
+    /// From a proxy to the root: another node's join.
+    JoinFor(JoinRequest),
     /// From the root: admits the receiver.
     Welcome(Welcome),
     /// Refuses a `Join`.
@@ -149,14 +161,12 @@ pub enum Message {
         overlay: OverlayId,
         /// The list's edition.
         edition: Edition,
-        /// At most `SENDERS_MAX`.
-        senders: Vec<NodeId>,
         /// Whether all members should receive two copies of each frame.
         #[serde(rename = "t", default, skip_serializing_if = "std::ops::Not::not")]
         twice: bool,
-        /// The description of the members. Nodes of earlier releases drop it.
-        #[serde(rename = "c", default, skip_serializing_if = "Option::is_none")]
-        census: Option<Census>,
+        /// The senders, and the number of sinks.
+        #[serde(rename = "c")]
+        census: Census,
         /// The permits of the senders' nodes, as many as fit. At most `SENDERS_MAX`.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         permits: Vec<Permit>,
@@ -165,10 +175,9 @@ pub enum Message {
     Lost {
         /// The overlay.
         overlay: OverlayId,
-        /// The lost root, since the child may follow its successor already. Absent from nodes of
-        /// earlier releases.
-        #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
-        root: Option<NodeId>,
+        /// The lost root, since the child may follow its successor already.
+        #[serde(rename = "r")]
+        root: NodeId,
     },
     /// From the root of a timed overlay: asks the receiver to be a relay node. Repeated every 20 s.
     Enlist {
@@ -188,9 +197,6 @@ pub enum Message {
         /// Whether the sender refuses or resigns because of its policy or limits.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         refused: bool,
-        /// Whether the node verifies the signatures of this application's frames.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        verifies: bool,
     },
     /// To the roots that enlisted the sender: the state of its links.
     Links {
@@ -230,88 +236,6 @@ pub enum Message {
     },
 }
 
-/// A request for admission to an overlay.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct JoinRequest {
-    /// The overlay.
-    pub overlay: OverlayId,
-    /// The sender's role.
-    pub role: Role,
-    /// The sender's id and address.
-    pub contact: Contact,
-    /// Increases with each attachment to the tree.
-    pub generation: u64,
-    /// The sender's restrictions, if it has any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub uplink: Option<Uplink>,
-    /// The sender is a member already, but finds no free child slot.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub stranded: bool,
-    /// The sender's programs. Absent from nodes of earlier releases.
-    #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
-    pub programs: Option<Programs>,
-    /// The sender's permit, if the spec requires one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub permit: Option<Box<Permit>>,
-    /// Whether the join travels through a proxy. One of an earlier release refuses it.
-    #[serde(rename = "x", default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_proxied: bool,
-    /// From a proxy: the joining node. `contact` is then the proxy, because a root of an earlier
-    /// release would ban it for any other.
-    #[serde(rename = "m", default, skip_serializing_if = "Option::is_none")]
-    pub member: Option<Contact>,
-}
-
-/// The root's reply to an accepted [`JoinRequest`].
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Welcome {
-    /// The overlay.
-    pub overlay: OverlayId,
-    /// Generation of the `Join` that this answers.
-    pub generation: u64,
-    /// The root's epoch.
-    pub epoch: u64,
-    /// Key of the frame tags.
-    pub key: ByteArray<32>,
-    /// A random sample of members, at most `SAMPLE_MAX`.
-    pub members: Vec<Contact>,
-    /// The rate that the root announces, if a member has restrictions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rate: Option<Rate>,
-    /// Indices of the receiver's programs that may send. Absent from roots of earlier releases.
-    #[serde(rename = "a", default, skip_serializing_if = "Option::is_none")]
-    pub accepted: Option<Vec<u16>>,
-    /// The previous source, while its frames are kept.
-    #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
-    pub former: Option<FormerSource>,
-    /// Whether the root signs and verifies this application's frames.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub verifies: bool,
-    /// Present in the reply to a join that came through a proxy.
-    #[serde(rename = "x", default, skip_serializing_if = "Option::is_none")]
-    pub proxied: Option<ProxiedWelcome>,
-}
-
-/// The part of a [`Welcome`] that travels through a proxy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProxiedWelcome {
-    /// The admitted node.
-    #[serde(rename = "m")]
-    pub member: NodeId,
-    /// Whether the overlay is still small enough for that node to connect to the root.
-    #[serde(rename = "c")]
-    pub may_connect: bool,
-}
-
-/// The previous source of a complete application, whose node still keeps its frames.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FormerSource {
-    /// Its node.
-    pub source: NodeId,
-    /// Key of its frame tags.
-    pub key: ByteArray<32>,
-}
-
 /// The assignment of a relay node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enlistment {
@@ -321,10 +245,8 @@ pub struct Enlistment {
     pub prior: Option<[u32; 2]>,
     /// Peers whose links the node should monitor, at most `PEERS_MAX`.
     pub peers: Vec<Contact>,
-    /// Bytes per second of one copy of the frames, or 0 if not yet measured. Roots of earlier
-    /// releases send `None`, and do not understand refusals.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rate: Option<u32>,
+    /// Bytes per second of one copy of the frames, or 0 if not yet measured.
+    pub rate: u32,
 }
 
 /// One application in a digest.
@@ -336,9 +258,8 @@ pub struct DigestEntry {
     pub version: u64,
     /// Rank of its root announcement, if there is one.
     pub root: Option<Rank>,
-    /// See [`opus_apps::Precedence`]. Released nodes omit it, and keep the spec that came first.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tie: Option<u64>,
+    /// See [`opus_apps::Precedence`].
+    pub tie: u64,
 }
 
 /// Announces the root of an overlay. The announcement with the higher [`Rank`] wins.
@@ -350,7 +271,7 @@ pub struct RootAnnouncement {
     pub root: Contact,
     /// The root's `boots << 16 | counter`, or one more than the epoch that it overrides.
     pub epoch: u64,
-    /// The root's `boots`, if the epoch does not show them. Released nodes drop it.
+    /// The root's `boots`, if the epoch does not show them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boots: Option<u64>,
     /// Whether the root has withdrawn, after its source left and the drain time passed.
@@ -366,19 +287,8 @@ pub struct RootAnnouncement {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Rank(pub u64, pub NodeId, pub bool, pub u32);
 
-/// The reason why a `Join` was refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum JoinRefusal {
-    /// The node does not root this overlay.
-    NotRoot,
-    /// The root's roster is full.
-    Full,
-    /// The application is unicast and already has its sink.
-    Taken,
-}
-
 impl RootAnnouncement {
-    /// The root's count of starts, or a higher number if a released node has passed this on.
+    /// The root's count of starts.
     pub(crate) fn boots(&self) -> u64 {
         self.boots.unwrap_or(self.epoch >> EPOCH_SHIFT)
     }
@@ -430,12 +340,15 @@ impl Message {
                     .expect("validation limits the list to CARRIED_MAX")
             }
             // One peer must not use up a proxy's allowance at the root.
-            Self::Join(join) if join.is_proxied && join.member.is_none() => 16,
+            Self::JoinVia(_) => 16,
+            Self::Refresh { .. } => 2,
             Self::Digest { .. }
             | Self::Have { .. }
             | Self::Ask { .. }
             | Self::Answer { .. }
+            | Self::Refreshed
             | Self::Join(_)
+            | Self::JoinFor(_)
             | Self::Welcome(_)
             | Self::Refuse { .. }
             | Self::Report { .. }
@@ -475,20 +388,21 @@ impl Wire for Message {
                 root.as_ref().map_or(Ok(()), RootAnnouncement::check)
             }
             // `Links`, `Install` and `Installed` are clamped when they are unpacked.
-            Self::Ask { .. }
+            Self::Refresh { .. }
+            | Self::Refreshed
+            | Self::Ask { .. }
             | Self::Answer { .. }
             | Self::Lost { .. }
             | Self::Links { .. }
             | Self::Install { .. }
             | Self::Installed { .. } => Ok(()),
-            Self::Join(join) => {
-                join.programs.as_ref().map_or(Ok(()), Programs::check)?;
-                join.member.as_ref().map_or(Ok(()), Contact::check)?;
+            Self::Join(join) | Self::JoinVia(join) | Self::JoinFor(join) => {
+                join.programs.check()?;
                 join.contact.check()
             }
             Self::Welcome(welcome) => {
                 check_epoch(welcome.epoch)?;
-                limit(welcome.accepted.as_ref().map_or(0, Vec::len), SENDERS_MAX)?;
+                limit(welcome.accepted.len(), SENDERS_MAX)?;
                 check_contacts(&welcome.members, SAMPLE_MAX)
             }
             Self::Refuse { root, .. } => root.as_ref().map_or(Ok(()), RootAnnouncement::check),
@@ -500,16 +414,13 @@ impl Wire for Message {
             Self::Mates { members, .. } => check_contacts(members, CELL_CONTACTS_MAX),
             Self::Senders {
                 edition,
-                senders,
                 census,
                 permits,
                 ..
             } => {
                 check_epoch(edition.epoch.max(edition.number))?;
-                limit(senders.len().max(permits.len()), SENDERS_MAX)?;
-                census
-                    .as_mut()
-                    .map_or(Ok(()), |census| census.check(senders))
+                limit(permits.len(), SENDERS_MAX)?;
+                census.check()
             }
             Self::Enlist { enlistment, .. } => check_contacts(&enlistment.peers, PEERS_MAX),
             Self::Enlisted { place, mates, .. } => {

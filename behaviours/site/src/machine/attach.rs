@@ -284,14 +284,6 @@ impl Site {
                 self.end_attachment(now, att, why);
             }
         }
-        let needs_current = |spec: &Spec| spec.is_reliable_group() || spec.is_signed();
-        if is_rooted && self.spec(overlay).is_some_and(needs_current) {
-            // All members join again, and those of earlier releases are refused.
-            self.if_member(overlay, |membership, ctx| {
-                membership.announce_root(ctx);
-                census::update(membership, ctx, now);
-            });
-        }
     }
 
     /// Ends all roles of this node in an overlay.

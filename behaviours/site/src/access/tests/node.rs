@@ -13,6 +13,7 @@ use super::{id, overlay};
 use crate::{
     Command, Config, Event, Role, RootAnnouncement, Site,
     access::{self, Exchange},
+    machine::tests::declared,
     wire::{JoinRequest, Message},
 };
 
@@ -22,7 +23,7 @@ pub(super) struct TestNode {
     /// The last root announcement that it sent.
     pub(super) announced: Option<RootAnnouncement>,
     exchange: Exchange,
-    /// Whether its announcements lose their proofs, as if an earlier release forwarded them.
+    /// Whether its announcements lose their proofs, as if a modified node forwarded them.
     drops_proofs: bool,
     outputs: VecDeque<Output<TestMessage, Event>>,
 }
@@ -149,7 +150,7 @@ impl Wire for TestMessage {
     }
 }
 
-/// A join of node 3, as an earlier release or a modified node sends it.
+/// A join of node 3, as a modified node sends it.
 pub(super) fn join(role: Role, permit: Option<Permit>) -> Message {
     Message::Join(JoinRequest {
         overlay: overlay(),
@@ -158,9 +159,7 @@ pub(super) fn join(role: Role, permit: Option<Permit>) -> Message {
         generation: 1,
         uplink: None,
         stranded: false,
-        is_proxied: false,
-        member: None,
         permit: permit.map(Box::new),
-        programs: None,
+        programs: declared(role),
     })
 }

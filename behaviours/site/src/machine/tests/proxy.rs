@@ -5,7 +5,7 @@ use std::{cell::RefCell, rc::Rc};
 use opus_core::{Hint, HomeRouter};
 
 use super::*;
-use crate::{Programs, wire::JoinRequest};
+use crate::wire::JoinRequest;
 
 fn homes(nodes: u32) -> Net<Site> {
     let mut net = net(nodes);
@@ -47,16 +47,14 @@ fn forge_join(net: &mut Net<Site>, overlay: OverlayId, role: Role) {
     let join = JoinRequest {
         overlay,
         role,
-        contact: Contact::bare(node(1)),
-        member: Some(Contact::bare(node(2))),
+        contact: Contact::bare(node(2)),
         generation: u64::MAX,
         uplink: None,
         stranded: false,
-        programs: Some(Programs::default()),
+        programs: declared(role),
         permit: None,
-        is_proxied: true,
     };
-    net.receive(node(0), node(1), Message::Join(join));
+    net.receive(node(0), node(1), Message::JoinFor(join));
     net.run_for(Duration::from_millis(500));
 }
 
@@ -79,7 +77,7 @@ fn homes_join_without_a_connection_to_the_root() {
 }
 
 #[test]
-fn root_of_an_earlier_release_is_asked_directly() {
+fn root_without_a_router_is_asked_directly() {
     let (mut net, overlay) = town(3, Hint::default());
 
     subscribe(&mut net, 2);
