@@ -16,7 +16,7 @@ use opus_core::NodeId;
 use opus_ipc::{
     Fault,
     client::{Client, Config, Dial, Dialling, Io},
-    message::{Code, Empty, Frame, FramesFlush, FramesRecv, FramesSend, Sent},
+    message::{Code, Flushed, Frame, FramesFlush, FramesRecv, FramesSend, Sent},
     serve::{About, Conn, Peer, Request, Server, Service},
 };
 use tokio::{
@@ -41,7 +41,7 @@ impl Service for Desk {
     )]
     fn call(&self, _: &Arc<Conn>, request: Request) {
         match request {
-            Request::FramesFlush(_, reply) => reply.ok(&Empty {}),
+            Request::FramesFlush(_, reply) => reply.ok(&Flushed::default()),
             Request::FramesSend(params, reply) => reply.ok(&Sent {
                 seq: 1,
                 n: params.data.len() as u64,
@@ -93,7 +93,7 @@ async fn main() -> Result<(), Failure> {
     let about = About {
         node: "bench".to_owned(),
         id: NodeId([1; 32]),
-        version: "0".to_owned(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
         network: "main".to_owned(),
     };
     let server = Server::new(Arc::new(Desk), about);
@@ -172,6 +172,8 @@ async fn send(client: &Client) -> Result<Duration, Failure> {
                     now: None,
                     last: None,
                     seq: None,
+                    more: false,
+                    again: false,
                 };
                 client.call(&send).await?;
             }

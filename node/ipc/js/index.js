@@ -5,7 +5,7 @@ const { Attachment } = require("./lib/attachment.js");
 const { Connection, Stream, patiently } = require("./lib/connection.js");
 const { OpusError, Refused, NodeGone, Interrupted, Closed } = require("./lib/errors.js");
 const { Store } = require("./lib/state.js");
-const { connectDirectly, openTunnel } = require("./lib/tunnel.js");
+const { openTunnel } = require("./lib/tunnel.js");
 const { Wire, socketPaths } = require("./lib/wire.js");
 
 const STREAMS = [
@@ -67,11 +67,6 @@ class Node {
       const wire = await this.#openWire();
       let tunnel;
       try {
-        if (permit && !wire.has("private")) {
-          const msg = "the node is too old for private services";
-          throw new Refused({ code: "unsupported", msg });
-        }
-        if (!wire.has("tunnel")) return await connectDirectly(wire, app, port);
         tunnel = await openTunnel(wire, app, port, toPermit(permit));
       } finally {
         if (!tunnel) wire.close();
@@ -85,7 +80,6 @@ class Node {
   state(app, { bucket, permit } = {}) {
     const call = async (method, params) => {
       if (this.#connection.lost) await this.#reconnect();
-      this.#connection.wire.require("state", "a store");
       return this.#connection.call(method, params);
     };
     return new Store(call, { app, bucket, permit: toPermit(permit) });

@@ -8,9 +8,9 @@
 //! A [`Sender`] and a [`Receiver`] go further: across restarts of either node, each message of a
 //! complete application arrives, or the receiver reports a gap.
 
-mod added;
 mod attachment;
 mod batch;
+mod calls;
 mod connection;
 mod dial;
 mod forward;
@@ -66,6 +66,9 @@ use crate::{
     wire::ReadError,
 };
 
+/// The oldest node that the client works with is the one that it was released with.
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
 /// Default initial credit of a stream in protocol version 1.
 const CREDIT: u32 = 64;
 
@@ -80,6 +83,9 @@ pub struct Config {
     pub pause_max: Duration,
     /// Maximum time to keep redialling, or to wait for a spec to reach the node.
     pub patience: Duration,
+    /// Whether to connect to a node that is older than this crate, which may ignore parameters
+    /// and lack methods. For programs that only inspect or stop the node.
+    pub any_version: bool,
 }
 
 impl Config {
@@ -90,6 +96,7 @@ impl Config {
             pause: Duration::from_millis(100),
             pause_max: Duration::from_secs(2),
             patience: Duration::from_secs(60),
+            any_version: false,
         }
     }
 }
@@ -108,6 +115,15 @@ pub enum ConnectError {
     /// The node refused the connection.
     #[error("the node refused the connection: {0}")]
     Refused(Fault),
+    /// The node is older than this crate. No call was made.
+    #[error(
+        "the node runs version {version}, and this program needs {VERSION} or later; \
+         restart the node, after upgrading opus-node if necessary"
+    )]
+    OlderNode {
+        /// The node's version.
+        version: String,
+    },
     /// The other end does not speak the protocol.
     #[error("the other end does not speak opus-ipc/1: {0}")]
     Protocol(ReadError),
@@ -185,6 +201,13 @@ impl Client {
     pub async fn connect(paths: &[PathBuf], app: &str) -> Result<Self, ConnectError> {
         let dial = Paths::new(paths.to_vec());
         Self::with(Box::new(dial), Config::new(app)).await
+    }
+
+    /// Like [`Client::connect`], with [`Config::any_version`].
+    pub async fn connect_any_version(paths: &[PathBuf], app: &str) -> Result<Self, ConnectError> {
+        let mut config = Config::new(app);
+        config.any_version = true;
+        Self::with(Box::new(Paths::new(paths.to_vec())), config).await
     }
 
     /// Uses a transport that is already open. Such a client cannot reconnect.
@@ -348,7 +371,20 @@ async fn dial_once(dial: &dyn Dial, config: &Config) -> Result<Arc<Connection>, 
         at: dial.name(),
         error,
     })?;
-    Connection::open(io, &Hello::new(&config.app)).await
+    let link = Connection::open(io, &Hello::new(&config.app)).await?;
+
+    let version = link.welcome.version.clone();
+    if !config.any_version && numbers(&version) < numbers(VERSION) {
+        link.close(None);
+        return Err(ConnectError::OlderNode { version });
+    }
+    Ok(link)
+}
+
+/// The major, minor and patch number of a version.
+fn numbers(version: &str) -> Vec<u64> {
+    let parts = version.split(|letter: char| !letter.is_ascii_digit());
+    parts.flat_map(str::parse::<u64>).take(3).collect()
 }
 
 async fn begin_on<M: Call>(

@@ -5,6 +5,7 @@
 
 use bytes::BytesMut;
 use cbor4ii::core::Value as Cbor;
+use data_encoding::HEXLOWER_PERMISSIVE;
 use opus_core::{Malformed, codec};
 use serde_json::{Map, Number, Value};
 
@@ -32,20 +33,12 @@ pub fn to_raw(value: &Value) -> Result<Raw, Malformed> {
 
 /// Formats bytes as lowercase hex.
 pub fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write;
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("writing into memory cannot fail");
-        text
-    })
+    HEXLOWER_PERMISSIVE.encode(bytes)
 }
 
-/// Parses a hex string.
+/// Parses a hex string in either case.
 pub fn unhex(text: &str) -> Option<Vec<u8>> {
-    if !text.is_ascii() || !text.len().is_multiple_of(2) {
-        return None;
-    }
-    let pair = |at: usize| u8::from_str_radix(&text[at..at + 2], 16).ok();
-    (0..text.len()).step_by(2).map(pair).collect()
+    HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()
 }
 
 fn from_cbor(value: Cbor) -> Result<Value, Malformed> {
@@ -129,7 +122,7 @@ mod tests {
 
     #[test]
     fn rejects_invalid_hex() {
-        for hex in ["0", "0g", "é"] {
+        for hex in ["0", "0g", "é", "+1"] {
             assert!(to_raw(&json!({"hex": hex})).is_err(), "{hex}");
         }
     }

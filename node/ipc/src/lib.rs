@@ -11,9 +11,8 @@
 //! [`bind`] binds it without races. [`seal`] adds optional end-to-end encryption. This crate never
 //! opens a path, command, URL or address received over the wire.
 //!
-//! The crate only grows. Types that programs construct or match keep their fields and variants, so
-//! later features have types of their own, such as [`message::AttachParams`] next to
-//! [`message::AppAttach`] and [`serve::Extended`] next to [`serve::Request`].
+//! A node serves every client of `opus-ipc/1`. The client refuses a node that is older than this
+//! crate, so it never asks which features a node has.
 //!
 //! Limitations: tokens are rejected, because nodes do not issue them. Windows pipes are not
 //! supported.

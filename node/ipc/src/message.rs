@@ -1,7 +1,7 @@
 //! The frames, parameters, results and stream items of `opus-ipc/1`.
 //!
-//! Frames are arrays that start with a kind number, and [`frame`] encodes them. Each method has its
-//! own parameter type. Unknown map keys are ignored.
+//! Frames are arrays that start with a kind number, and [`frame`] encodes them. The table in
+//! [`method`](crate::method) assigns the types to the methods. Unknown map keys are ignored.
 
 pub mod activity;
 pub mod app;
@@ -21,7 +21,6 @@ pub mod members;
 pub mod names;
 pub mod network;
 pub mod node;
-pub mod outbound;
 pub mod overlay;
 pub mod refresh;
 pub mod relay;
@@ -40,32 +39,31 @@ pub use self::{
     app::{
         AppAttach, AppDeploy, AppDetach, AppLine, AppList, AppProgram, AppRetire, AppShow,
         AppUpdate, AppView, As, Attached, Availability, Deployed, Edge, FlowLine, Kind, Lease,
-        LeaseKind, MemberItem, MemberState, MembershipWatch, PlanSink, PlanView, Port, ProgramKept,
-        Proto, Quote, Resume, Value,
+        LeaseKind, MemberState, PlanSink, PlanView, Port, ProgramKept, Proto, Quote, Resume, Value,
     },
-    attach::{After, AttachParams, PRIVATE_FEATURE, ServedPort, TunnelPermit},
+    attach::{After, AttachParams, ServedPort, TunnelPermit},
     config::{
         ConfigView, LimitsSet, NodeConfig, NodeConfigCheck, NodeLimitSet, NodeReload, Reloaded,
         Setting,
     },
     content::{
-        CONTENT_FEATURE, ContentLine, ContentPut, ContentReport, ContentServing, ContentShow,
-        ContentView, ContentWant,
+        ContentLine, ContentPut, ContentReport, ContentServing, ContentShow, ContentView,
+        ContentWant,
     },
     dicast::{
         Answer, ClusterLine, Defined, DicastDefine, DicastSet, DicastShow, DicastUnset, DicastView,
         KeyLine, KeyName, PartLine, QuantileLine, Scope, SeatLine, TopLine, Tree, View,
     },
-    forward::{FORWARD_FEATURE, TunnelEvent, TunnelForward},
+    forward::{TunnelEvent, TunnelForward},
     frame::{Code, End, Fault, FromClient, FromNode, Goaway, Hello, LimitsSaid, Role, Welcome},
-    frames::{FlushParams, Flushed, Frame, FramesFlush, FramesRecv, FramesSend, SendParams, Sent},
+    frames::{Flushed, Frame, FramesFlush, FramesRecv, FramesSend, Sent},
     lease::{LeaseItem, LeaseState, LeaseWatch},
     logs::{AppLogs, LogItem, LogLine},
     market::{
         AppWhy, Approx, CellLine, Certified, Failing, LeaseLine, MarketItem, MarketShow,
         MarketView, MarketWant, MarketWatch, WhyLine, WhyView,
     },
-    members::{Member, MemberEvent, MembersParams},
+    members::{Member, MemberEvent, MembershipWatch},
     names::{NameForget, NameLine, NameList, NameSet, Names},
     node::{
         Check, EventItem, EventLine, IpcSchema, NodeDoctor, NodeDrain, NodeEvents, NodeLogSet,
@@ -75,12 +73,9 @@ pub use self::{
         AvoidedLine, ChildLine, LinkCost, LinkPrices, MeshSums, OverlayLine, OverlayList,
         OverlayPriceSet, OverlayPrices, OverlayShow, OverlaySums, OverlayView, Place, PricesView,
     },
-    replicas::{ListedReplica, ReplicaPage, ResolveParams, Resolved, ResolvedReplica, RouteList},
-    route::{
-        AppReport, ReportParams, Reported, RouteNode, RouteResolve, RouteWatch, Routes, Step,
-        TunnelOpen, TunnelOpened,
-    },
-    shares::{SHARES_FEATURE, ServerHost, ShareKeep, ShareLine, ShareState, ShareStop, Shares},
+    replicas::{ListedReplica, ReplicaPage, Resolved, ResolvedReplica, RouteList, RouteResolve},
+    route::{AppReport, Reported, Step, TunnelOpen, TunnelOpened, TunnelParams, WorkReport},
+    shares::{ServerHost, ShareKeep, ShareLine, ShareState, ShareStop, Shares},
     url::{URL_MAX, check_url},
     usage::{NodeUsage, UsageBy, UsageLine},
 };

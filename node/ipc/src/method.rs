@@ -1,28 +1,18 @@
 //! The table of methods and the roles that may call them.
 
-use crate::{
-    body::Body,
-    message::{
-        AppAttach, AppDeploy, AppDetach, AppLine, AppList, AppLogs, AppProgram, AppReport,
-        AppRetire, AppShow, AppUpdate, AppView, AppWhy, AttachParams, Attached, Check, ConfigView,
-        Defined, Deployed, DicastDefine, DicastSet, DicastShow, DicastUnset, DicastView, Empty,
-        EventItem, FlushParams, Flushed, Frame, FramesFlush, FramesRecv, FramesSend, IpcSchema,
-        LeaseItem, LeaseWatch, LimitsSet, LogItem, MarketItem, MarketShow, MarketView, MarketWant,
-        MarketWatch, MemberEvent, MemberItem, MembersParams, MembershipWatch, NodeConfig,
-        NodeConfigCheck, NodeDoctor, NodeDrain, NodeEvents, NodeLimitSet, NodeLogSet, NodePeers,
-        NodeReload, NodeStatus, NodeTraffic, NodeUsage, OverlayLine, OverlayList, OverlayPriceSet,
-        OverlayPrices, OverlayShow, OverlayView, PeerLine, PricesView, ProgramKept, Reloaded,
-        ReportParams, Reported, ResolveParams, Resolved, Role, RouteResolve, RouteWatch, Routes,
-        SendParams, Sent, Status, TrafficLine, Tree, UsageLine, View, WhyView,
-    },
-};
+use crate::body::Body;
+#[expect(
+    clippy::wildcard_imports,
+    reason = "the method table names most of them"
+)]
+use crate::message::*;
 
 /// The extensions to version 1 that every server announces in WELCOME.
-pub const FEATURES: [&str; 4] = ["last", "flush", "resume", "seq"];
-
-/// The extensions that need [`Service::call_extended`](crate::serve::Service::call_extended).
-pub const ADDED_FEATURES: [&str; 10] = [
-    "members", "to", "more", "keep", "standby", "ports", "names", "tunnel", "permit", "routes",
+#[rustfmt::skip]
+pub const FEATURES: &[&str] = &[
+    "last", "flush", "resume", "seq", "members", "to", "more", "keep", "standby", "ports", "names",
+    "tunnel", "permit", "routes", "gaps", "forward", "shares", "private", "network", "content",
+    "survey", "relay", "refresh", "crowd", "state", "machines",
 ];
 
 /// The normative schema, which `ipc.schema` returns.
@@ -54,100 +44,149 @@ pub enum Shape {
     Stream,
 }
 
-/// Passes the method table to a macro. The columns are the parameter type, name, minimum role,
-/// `call` or `watch`, and the result or item type.
+/// Passes the method table to a macro. One row adds a method. Its columns are:
+///
+/// - the variant of [`Method`] and of [`Request`](crate::serve::Request), and the name on the wire;
+/// - the minimum role;
+/// - whether the parameters name an application, which for a component must be its own: `app`,
+///   `optional` or `none`;
+/// - `call`, `watch`, `tunnel` for a call that takes over its connection, or `shared` for a call
+///   whose parameter type does not tell the method;
+/// - the types of the parameters, and of the result or item, in [`crate::message`].
 macro_rules! for_each_method {
     ($then:ident) => {
         $then! {
-            NodeStatus, "node.status", Component, call, Status;
-            NodePeers, "node.peers", App, call, Vec<PeerLine>;
-            NodeEvents, "node.events", App, watch, EventItem;
-            NodeDoctor, "node.doctor", App, call, Vec<Check>;
-            NodeDrain, "node.drain", Admin, call, Empty;
-            NodeLogSet, "node.log_set", Admin, call, Empty;
-            NodeUsage, "node.usage", App, call, Vec<UsageLine>;
-            NodeConfig, "node.config", App, call, ConfigView;
-            NodeConfigCheck, "node.config_check", App, call, Vec<Check>;
-            NodeReload, "node.reload", Admin, call, Reloaded;
-            NodeLimitSet, "node.limit_set", Admin, call, LimitsSet;
-            NodeTraffic, "node.traffic", App, call, Vec<TrafficLine>;
-            AppDeploy, "app.deploy", App, call, Deployed;
-            AppUpdate, "app.update", App, call, Deployed;
-            AppRetire, "app.retire", App, call, Deployed;
-            AppProgram, "app.program", App, call, ProgramKept;
-            AppList, "app.list", App, call, Vec<AppLine>;
-            AppShow, "app.show", Component, call, AppView;
-            AppAttach, "app.attach", Component, call, Attached;
-            AppDetach, "app.detach", Component, call, Empty;
-            FramesSend, "frames.send", Component, call, Sent;
-            FramesFlush, "frames.flush", Component, call, Empty;
-            FramesRecv, "frames.recv", Component, watch, Frame;
-            MembershipWatch, "membership.watch", Component, watch, MemberItem;
-            LeaseWatch, "lease.watch", Component, watch, LeaseItem;
-            OverlayList, "overlay.list", App, call, Vec<OverlayLine>;
-            OverlayShow, "overlay.show", Component, call, OverlayView;
-            OverlayPrices, "overlay.prices", App, call, PricesView;
-            OverlayPriceSet, "overlay.price_set", Admin, call, PricesView;
-            DicastShow, "dicast.show", App, call, Tree;
-            DicastView, "dicast.view", App, call, View;
-            DicastDefine, "dicast.define", App, call, Defined;
-            DicastSet, "dicast.set", App, call, Empty;
-            DicastUnset, "dicast.unset", App, call, Empty;
-            MarketShow, "market.show", App, call, MarketView;
-            MarketWatch, "market.watch", App, watch, MarketItem;
-            MarketWant, "market.want", App, call, Empty;
-            AppWhy, "app.why", Component, call, WhyView;
-            AppLogs, "app.logs", App, watch, LogItem;
-            AppReport, "app.report", Component, call, Empty;
-            RouteResolve, "route.resolve", Component, call, Routes;
-            RouteWatch, "route.watch", Component, watch, Routes;
+            NodeStatus, "node.status", Component, none, call, NodeStatus => Status;
+            NodePeers, "node.peers", App, none, call, NodePeers => Vec<PeerLine>;
+            NodeEvents, "node.events", App, none, watch, NodeEvents => EventItem;
+            NodeDoctor, "node.doctor", App, none, call, NodeDoctor => Vec<Check>;
+            NodeDrain, "node.drain", Admin, none, call, NodeDrain => Empty;
+            NodeLogSet, "node.log_set", Admin, none, call, NodeLogSet => Empty;
+            NodeUsage, "node.usage", App, optional, call, NodeUsage => Vec<UsageLine>;
+            NodeConfig, "node.config", App, none, call, NodeConfig => ConfigView;
+            NodeConfigCheck, "node.config_check", App, none, call, NodeConfigCheck => Vec<Check>;
+            NodeReload, "node.reload", Admin, none, call, NodeReload => Reloaded;
+            NodeLimitSet, "node.limit_set", Admin, none, call, NodeLimitSet => LimitsSet;
+            NodeTraffic, "node.traffic", App, optional, call, NodeTraffic => Vec<TrafficLine>;
+            AppDeploy, "app.deploy", App, none, call, AppDeploy => Deployed;
+            AppUpdate, "app.update", App, none, call, AppUpdate => Deployed;
+            AppRetire, "app.retire", App, none, call, AppRetire => Deployed;
+            AppProgram, "app.program", App, none, call, AppProgram => ProgramKept;
+            AppList, "app.list", App, none, call, AppList => Vec<AppLine>;
+            AppShow, "app.show", Component, app, call, AppShow => AppView;
+            AppAttach, "app.attach", Component, app, call, AttachParams => Attached;
+            AppDetach, "app.detach", Component, none, call, AppDetach => Empty;
+            FramesSend, "frames.send", Component, none, call, FramesSend => Sent;
+            FramesFlush, "frames.flush", Component, none, call, FramesFlush => Flushed;
+            FramesRecv, "frames.recv", Component, none, watch, FramesRecv => Frame;
+            MembershipWatch, "membership.watch", Component, none, watch,
+                MembershipWatch => MemberEvent;
+            LeaseWatch, "lease.watch", Component, none, watch, LeaseWatch => LeaseItem;
+            OverlayList, "overlay.list", App, none, call, OverlayList => Vec<OverlayLine>;
+            OverlayShow, "overlay.show", Component, app, call, OverlayShow => OverlayView;
+            OverlayPrices, "overlay.prices", App, none, call, OverlayPrices => PricesView;
+            OverlayPriceSet, "overlay.price_set", Admin, none, call, OverlayPriceSet => PricesView;
+            DicastShow, "dicast.show", App, none, call, DicastShow => Tree;
+            DicastView, "dicast.view", App, none, call, DicastView => View;
+            DicastDefine, "dicast.define", App, none, call, DicastDefine => Defined;
+            DicastSet, "dicast.set", App, none, call, DicastSet => Empty;
+            DicastUnset, "dicast.unset", App, none, call, DicastUnset => Empty;
+            MarketShow, "market.show", App, none, call, MarketShow => MarketView;
+            MarketWatch, "market.watch", App, none, watch, MarketWatch => MarketItem;
+            MarketWant, "market.want", App, none, call, MarketWant => Empty;
+            AppWhy, "app.why", Component, app, call, AppWhy => WhyView;
+            AppLogs, "app.logs", App, app, watch, AppLogs => LogItem;
+            AppReport, "app.report", Component, none, call, AppReport => Reported;
+            RouteResolve, "route.resolve", Component, app, call, RouteResolve => Resolved;
+            RouteWatch, "route.watch", Component, app, watch, RouteResolve => Resolved;
+            NameList, "name.list", App, none, call, NameList => Names;
+            NameSet, "name.set", Admin, app, call, NameSet => NameLine;
+            NameForget, "name.forget", Admin, none, call, NameForget => Empty;
+            TunnelOpen, "tunnel.open", Component, app, tunnel, TunnelParams => TunnelOpened;
+            RouteList, "route.list", Component, app, call, RouteList => ReplicaPage;
+            TunnelForward, "tunnel.forward", App, app, tunnel, TunnelForward => TunnelOpened;
+            ShareKeep, "share.keep", Admin, none, call, ShareKeep => ShareLine;
+            ShareList, "share.list", App, none, shared, Empty => Shares;
+            ShareStop, "share.stop", Admin, none, call, ShareStop => Empty;
+            TunnelPermit, "tunnel.permit", Component, app, call, TunnelPermit => Empty;
+            NetworkShow, "network.show", Admin, none, shared, Empty => network::NetworkView;
+            NetworkUpdate, "network.update", Admin, none, call, network::NetworkUpdate => Empty;
+            ContentPut, "content.put", App, app, call, ContentPut => Empty;
+            ContentWant, "content.want", Component, app, call, ContentWant => Empty;
+            ContentReport, "content.report", Component, app, call, ContentReport => ContentServing;
+            ContentShow, "content.show", App, optional, call, ContentShow => ContentView;
+            OverlayTree, "overlay.tree", App, app, shared, OverlayShow => survey::OverlayTree;
+            NodePing, "node.ping", App, none, call, survey::NodePing => survey::Pinged;
+            NodeRelay, "node.relay", App, none, shared, Empty => relay::RelayStatus;
+            AppRefresh, "app.refresh", App, app, call, refresh::AppRefresh => refresh::Refreshed;
+            BeginFile, "frames.begin_file", Component, none, call, crowd::BeginFile => Empty;
+            CrowdShow, "crowd.show", Component, app, shared, OverlayShow => crowd::CrowdView;
+            NetworkMachines, "network.machines", App, none, call,
+                machines::MachinesQuery => machines::MachineList;
+            NetworkAmend, "network.amend", Admin, none, call, machines::NetworkAmend => Empty;
+            NodeFind, "node.find", App, none, call, machines::NodeFind => machines::FoundNode;
+            NodeRunning, "node.running", App, none, shared, Empty => machines::RunningApps;
+            StateGet, "state.get", Component, app, call, state::StateGet => state::StateValues;
+            StateList, "state.list", Component, app, call, state::StateList => state::StateKeys;
+            StateCommit, "state.commit", Component, app, call,
+                state::StateCommit => state::StateCommitted;
+            StateShow, "state.show", Component, app, call, state::StateShow => state::StateView;
+            StateSecrets, "state.secrets", Component, app, shared,
+                state::StateShow => state::StateSecrets;
+            StateSetSecret, "state.set_secret", App, app, call, state::StateSetSecret => Empty;
+            StateExport, "state.export", App, app, call, state::StateExport => state::StatePage;
+            StatePrepare, "state.prepare", App, app, call, state::StatePrepare => Empty;
+            StateLoad, "state.load", App, app, call, state::StateLoad => Empty;
         }
     };
 }
 pub(crate) use for_each_method;
 
 macro_rules! shape {
-    (call) => {
-        Shape::Call
-    };
     (watch) => {
         Shape::Stream
+    };
+    ($call:ident) => {
+        Shape::Call
     };
 }
 
 macro_rules! implement {
-    ($params:ident, call, $body:ty) => {
+    (call, $method:ident, $params:ty, $body:ty) => {
         impl Call for $params {
-            const METHOD: Method = Method::$params;
+            const METHOD: Method = Method::$method;
             type Answer = $body;
         }
     };
-    ($params:ident, watch, $body:ty) => {
+    (watch, $method:ident, $params:ty, $body:ty) => {
         impl Watch for $params {
-            const METHOD: Method = Method::$params;
+            const METHOD: Method = Method::$method;
             type Item = $body;
         }
     };
+    (tunnel, $($row:tt)*) => {};
+    (shared, $($row:tt)*) => {};
 }
 
 macro_rules! table {
-    ($($params:ident, $name:literal, $role:ident, $shape:ident, $body:ty;)*) => {
+    ($($method:ident, $name:literal, $role:ident, $app:ident, $shape:ident,
+        $params:ty => $body:ty;)*) => {
         /// A method of protocol version 1.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Method {
-            $(#[doc = concat!("`", $name, "`")] $params,)*
+            $(#[doc = concat!("`", $name, "`")] $method,)*
             /// `ipc.schema`; answered by the dispatcher itself.
             IpcSchema,
         }
 
         impl Method {
             /// All methods.
-            pub const ALL: &[Self] = &[$(Self::$params,)* Self::IpcSchema];
+            pub const ALL: &[Self] = &[$(Self::$method,)* Self::IpcSchema];
 
             /// Returns the name used on the wire.
             pub fn name(self) -> &'static str {
                 match self {
-                    $(Self::$params => $name,)*
+                    $(Self::$method => $name,)*
                     Self::IpcSchema => "ipc.schema",
                 }
             }
@@ -155,7 +194,7 @@ macro_rules! table {
             /// Looks up a method by name.
             pub fn parse(name: &str) -> Option<Self> {
                 match name {
-                    $($name => Some(Self::$params),)*
+                    $($name => Some(Self::$method),)*
                     "ipc.schema" => Some(Self::IpcSchema),
                     _ => None,
                 }
@@ -164,7 +203,7 @@ macro_rules! table {
             /// Returns the minimum role that may call the method.
             pub fn role(self) -> Role {
                 match self {
-                    $(Self::$params => Role::$role,)*
+                    $(Self::$method => Role::$role,)*
                     Self::IpcSchema => Role::Component,
                 }
             }
@@ -172,133 +211,18 @@ macro_rules! table {
             /// Returns the method's reply pattern.
             pub fn shape(self) -> Shape {
                 match self {
-                    $(Self::$params => shape!($shape),)*
+                    $(Self::$method => shape!($shape),)*
                     Self::IpcSchema => Shape::Call,
                 }
             }
         }
 
-        $(implement!($params, $shape, $body);)*
+        $(implement!($shape, $method, $params, $body);)*
     };
 }
 for_each_method!(table);
-implement!(IpcSchema, call, String);
-
-impl Call for AttachParams {
-    const METHOD: Method = Method::AppAttach;
-    type Answer = Attached;
-}
-
-impl Call for FlushParams {
-    const METHOD: Method = Method::FramesFlush;
-    type Answer = Flushed;
-}
-
-impl Call for SendParams {
-    const METHOD: Method = Method::FramesSend;
-    type Answer = Sent;
-}
-
-impl Call for ReportParams {
-    const METHOD: Method = Method::AppReport;
-    type Answer = Reported;
-}
-
-impl Call for ResolveParams {
-    const METHOD: Method = Method::RouteResolve;
-    type Answer = Resolved;
-}
-
-impl Watch for ResolveParams {
-    const METHOD: Method = Method::RouteWatch;
-    type Item = Resolved;
-}
-
-impl Watch for MembersParams {
-    const METHOD: Method = Method::MembershipWatch;
-    type Item = MemberEvent;
-}
-
-/// Passes the table of added methods to a macro. The columns are the variant, name, minimum role,
-/// parameter type, and the server's reply type.
-macro_rules! for_each_added_method {
-    ($then:ident) => {
-        $then! {
-            NameList, "name.list", App, NameList, Reply<Names>;
-            NameSet, "name.set", Admin, NameSet, Reply<NameLine>;
-            NameForget, "name.forget", Admin, NameForget, Reply<Empty>;
-            TunnelOpen, "tunnel.open", Component, TunnelOpen, TunnelReply;
-            RouteList, "route.list", Component, RouteList, Reply<ReplicaPage>;
-            TunnelForward, "tunnel.forward", App, TunnelForward, TunnelReply;
-            ShareKeep, "share.keep", Admin, ShareKeep, Reply<ShareLine>;
-            ShareList, "share.list", App, Empty, Reply<Shares>;
-            ShareStop, "share.stop", Admin, ShareStop, Reply<Empty>;
-            TunnelPermit, "tunnel.permit", Component, TunnelPermit, Reply<Empty>;
-            NetworkShow, "network.show", Admin, Empty, Reply<NetworkView>;
-            NetworkUpdate, "network.update", Admin, NetworkUpdate, Reply<Empty>;
-            ContentPut, "content.put", App, ContentPut, Reply<Empty>;
-            ContentWant, "content.want", Component, ContentWant, Reply<Empty>;
-            ContentReport, "content.report", Component, ContentReport, Reply<ContentServing>;
-            ContentShow, "content.show", App, ContentShow, Reply<ContentView>;
-            OverlayTree, "overlay.tree", App, OverlayShow, Reply<OverlayTree>;
-            NodePing, "node.ping", App, NodePing, Reply<Pinged>;
-            NodeRelay, "node.relay", App, Empty, Reply<RelayStatus>;
-            AppRefresh, "app.refresh", App, AppRefresh, Reply<Refreshed>;
-            BeginFile, "frames.begin_file", Component, BeginFile, Reply<Empty>;
-            CrowdShow, "crowd.show", Component, OverlayShow, Reply<CrowdView>;
-            NetworkMachines, "network.machines", App, MachinesQuery, Reply<MachineList>;
-            NetworkAmend, "network.amend", Admin, NetworkAmend, Reply<Empty>;
-            NodeFind, "node.find", App, NodeFind, Reply<FoundNode>;
-            NodeRunning, "node.running", App, Empty, Reply<RunningApps>;
-            StateGet, "state.get", Component, StateGet, Reply<StateValues>;
-            StateList, "state.list", Component, StateList, Reply<StateKeys>;
-            StateCommit, "state.commit", Component, StateCommit, Reply<StateCommitted>;
-            StateShow, "state.show", Component, StateShow, Reply<StateView>;
-            StateSecrets, "state.secrets", Component, StateShow, Reply<StateSecrets>;
-            StateSetSecret, "state.set_secret", App, StateSetSecret, Reply<Empty>;
-            StateExport, "state.export", App, StateExport, Reply<StatePage>;
-            StatePrepare, "state.prepare", App, StatePrepare, Reply<Empty>;
-            StateLoad, "state.load", App, StateLoad, Reply<Empty>;
-        }
-    };
-}
-pub(crate) use for_each_added_method;
-
-macro_rules! added_table {
-    ($($method:ident, $name:literal, $role:ident, $params:ty, $reply:ty;)*) => {
-        /// A method that one of the [`ADDED_FEATURES`] brings. Each ends with one RES or ERR.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        #[non_exhaustive]
-        pub enum AddedMethod {
-            $(#[doc = concat!("`", $name, "`")] $method,)*
-        }
-
-        impl AddedMethod {
-            /// All added methods.
-            pub const ALL: &[Self] = &[$(Self::$method,)*];
-
-            /// Returns the name used on the wire.
-            pub fn name(self) -> &'static str {
-                match self {
-                    $(Self::$method => $name,)*
-                }
-            }
-
-            /// Looks up a method by name.
-            pub fn parse(name: &str) -> Option<Self> {
-                Self::ALL.iter().copied().find(|method| method.name() == name)
-            }
-
-            /// Returns the minimum role that may call the method.
-            pub fn role(self) -> Role {
-                match self {
-                    $(Self::$method => Role::$role,)*
-                }
-            }
-        }
-    };
-}
-for_each_added_method!(added_table);
+implement!(call, IpcSchema, IpcSchema, String);
+implement!(call, AppAttach, AppAttach, Attached);
 
 #[cfg(test)]
 mod tests {
@@ -327,15 +251,21 @@ mod tests {
                 "node.log_set",
                 "node.reload",
                 "node.limit_set",
-                "overlay.price_set"
+                "overlay.price_set",
+                "name.set",
+                "name.forget",
+                "share.keep",
+                "share.stop",
+                "network.show",
+                "network.update",
+                "network.amend"
             ]
         );
     }
 
     #[test]
     fn the_schema_has_rules_for_every_method() {
-        let added = AddedMethod::ALL.iter().map(|method| method.name());
-        for name in Method::ALL.iter().map(|method| method.name()).chain(added) {
+        for name in Method::ALL.iter().map(|method| method.name()) {
             assert!(SCHEMA.contains(&format!("\n{name}.")), "{name}");
         }
     }

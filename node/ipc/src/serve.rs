@@ -12,7 +12,6 @@ mod barred;
 mod budget;
 mod connection;
 mod dispatch;
-mod extended;
 mod handover;
 mod reply;
 mod request;
@@ -28,7 +27,6 @@ use std::{fmt, sync::Arc};
 pub use self::{
     barred::Barred,
     budget::Budget,
-    extended::Extended,
     handover::TunnelReply,
     reply::Reply,
     request::Request,
@@ -37,7 +35,7 @@ pub use self::{
     sink::{Full, Over, Sink},
 };
 use crate::{
-    message::{Code, Fault, Role},
+    message::{Code, Role},
     method::Method,
 };
 
@@ -48,22 +46,8 @@ pub trait Service: Send + Sync + 'static {
     /// Handles a request that is valid and permitted for the connection's role.
     fn call(&self, conn: &Arc<Conn>, request: Request);
 
-    /// Like [`Service::call`], for all calls of the methods that [`Extended`] lists.
-    ///
-    /// The default passes them to `call` without the parameters of later features, and refuses the
-    /// added methods. A service that wraps another must forward this and `added_features`.
-    fn call_extended(&self, conn: &Arc<Conn>, request: Extended) {
-        match request.basic() {
-            Ok(request) => self.call(conn, request),
-            Err(request) => {
-                let msg = format!("this node lacks the feature for this {}", request.name());
-                request.refuse(Fault::new(Code::Unsupported, msg));
-            }
-        }
-    }
-
-    /// Returns the [features](crate::method::ADDED_FEATURES) that `call_extended` implements.
-    fn added_features(&self) -> &'static [&'static str] {
+    /// Returns the features that WELCOME lists after [`FEATURES`](crate::method::FEATURES).
+    fn extra_features(&self) -> &'static [&'static str] {
         &[]
     }
 

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::{
     body::{Body, Raw},
-    message::{self, Code, frame, machines, state},
+    message::{Code, frame},
     method::for_each_method,
 };
 
@@ -63,61 +63,16 @@ pub struct BodyTypes {
     pub reply: fn(&Raw) -> Option<Raw>,
 }
 
-macro_rules! first_types {
-    ($($params:ident, $name:literal, $role:ident, $shape:ident, $body:ty;)*) => {{
-        use message::*;
+macro_rules! all_types {
+    ($($method:ident, $name:literal, $role:ident, $app:ident, $shape:ident,
+        $params:ty => $body:ty;)*) => {{
+        use crate::message::*;
         &[$(types::<$params, $body>($name),)* types::<IpcSchema, String>("ipc.schema")]
     }};
 }
 
-/// The types of the methods as first released.
-pub const FIRST_TYPES: &[BodyTypes] = for_each_method!(first_types);
-
-/// The types of added methods, and the types that hold the added fields of earlier methods.
-pub const ADDED_TYPES: &[BodyTypes] = &[
-    types::<message::AttachParams, message::Attached>("app.attach"),
-    types::<message::SendParams, message::Sent>("frames.send"),
-    types::<message::FlushParams, message::Flushed>("frames.flush"),
-    types::<message::MembersParams, message::MemberEvent>("membership.watch"),
-    types::<message::ReportParams, message::Reported>("app.report"),
-    types::<message::ResolveParams, message::Resolved>("route.resolve"),
-    types::<message::ResolveParams, message::Resolved>("route.watch"),
-    types::<message::RouteList, message::ReplicaPage>("route.list"),
-    types::<message::ShareKeep, message::ShareLine>("share.keep"),
-    types::<message::Empty, message::Shares>("share.list"),
-    types::<message::ShareStop, message::Empty>("share.stop"),
-    types::<message::Empty, message::network::NetworkView>("network.show"),
-    types::<message::network::NetworkUpdate, message::Empty>("network.update"),
-    types::<message::NameList, message::Names>("name.list"),
-    types::<message::NameSet, message::NameLine>("name.set"),
-    types::<message::NameForget, message::Empty>("name.forget"),
-    types::<message::TunnelForward, message::TunnelOpened>("tunnel.forward"),
-    types::<message::TunnelOpen, message::TunnelOpened>("tunnel.open"),
-    types::<message::TunnelPermit, message::Empty>("tunnel.permit"),
-    types::<message::ContentPut, message::Empty>("content.put"),
-    types::<message::ContentWant, message::Empty>("content.want"),
-    types::<message::ContentReport, message::ContentServing>("content.report"),
-    types::<message::ContentShow, message::ContentView>("content.show"),
-    types::<message::OverlayShow, message::survey::OverlayTree>("overlay.tree"),
-    types::<message::survey::NodePing, message::survey::Pinged>("node.ping"),
-    types::<message::Empty, message::relay::RelayStatus>("node.relay"),
-    types::<message::refresh::AppRefresh, message::refresh::Refreshed>("app.refresh"),
-    types::<message::crowd::BeginFile, message::Empty>("frames.begin_file"),
-    types::<message::OverlayShow, message::crowd::CrowdView>("crowd.show"),
-    types::<machines::MachinesQuery, machines::MachineList>("network.machines"),
-    types::<machines::NetworkAmend, message::Empty>("network.amend"),
-    types::<machines::NodeFind, machines::FoundNode>("node.find"),
-    types::<message::Empty, machines::RunningApps>("node.running"),
-    types::<state::StateGet, state::StateValues>("state.get"),
-    types::<state::StateList, state::StateKeys>("state.list"),
-    types::<state::StateCommit, state::StateCommitted>("state.commit"),
-    types::<state::StateShow, state::StateView>("state.show"),
-    types::<state::StateShow, state::StateSecrets>("state.secrets"),
-    types::<state::StateSetSecret, message::Empty>("state.set_secret"),
-    types::<state::StateExport, state::StatePage>("state.export"),
-    types::<state::StatePrepare, message::Empty>("state.prepare"),
-    types::<state::StateLoad, message::Empty>("state.load"),
-];
+/// The types of all methods.
+pub const TYPES: &[BodyTypes] = for_each_method!(all_types);
 
 /// Returns the name and content of each file, sorted by name.
 pub fn files() -> Vec<(String, String)> {

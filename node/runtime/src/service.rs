@@ -7,26 +7,21 @@
 
 use std::{
     net::IpAddr,
-    sync::{Arc, LazyLock, Mutex},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use opus_config::settings::Settings;
 use opus_ipc::{
-    message::{
-        CONTENT_FEATURE, Code, Empty, FORWARD_FEATURE, Fault, PRIVATE_FEATURE, Role,
-        SHARES_FEATURE, Status, attach::GAPS_FEATURE, crowd::CROWD_FEATURE,
-        network::NETWORK_FEATURE, refresh::REFRESH_FEATURE, relay::RELAY_FEATURE,
-        survey::SURVEY_FEATURE,
-    },
-    method::ADDED_FEATURES,
-    serve::{Conn, Extended, Notice, Request, Service},
+    message::{Code, Empty, Fault, Role, Status},
+    serve::{Conn, Notice, Request, Service},
 };
 use tokio::sync::{Semaphore, watch};
 
 use self::{
     attachments::Attachments, ctx::ServiceCtx, doctor::DiskProbe, flow_ends::FlowEnds, outbox::Job,
     overview::OverviewCache, request_counts::RequestCounts, slow_clients::SlowClients,
+    state::CallingProgram,
 };
 pub use self::{
     ctx::{LogControl, ProcessInfo, StartupWarning},
@@ -196,13 +191,14 @@ impl Service for NodeService {
         } = &*self.0;
         // Requests that must keep their order are queued here. All others run as tasks.
         match request {
+            Request::FramesSend(params, reply) => {
+                frames::enqueue(attachments, conn, params.att, Job::Send(params, reply));
+            }
+            Request::BeginFile(params, reply) => {
+                frames::enqueue(attachments, conn, params.att, Job::BeginFile(params, reply));
+            }
             Request::FramesFlush(params, reply) => {
-                frames::enqueue(
-                    attachments,
-                    conn,
-                    params.att,
-                    Job::Flush(params, reply.into()),
-                );
+                frames::enqueue(attachments, conn, params.att, Job::Flush(params, reply));
             }
             Request::DicastDefine(params, reply) => keys::define(ctx, params, reply),
             Request::DicastSet(params, reply) => keys::set(ctx, conn, params, reply),
@@ -213,47 +209,6 @@ impl Service for NodeService {
                 opus_transport::task::spawn(async move { dispatch(&state, &conn, request).await });
             }
         }
-    }
-
-    fn call_extended(&self, conn: &Arc<Conn>, request: Extended) {
-        if let Extended::BeginFile(params, reply) = request {
-            let job = Job::BeginFile(params, reply);
-            return frames::enqueue(&self.0.attachments, conn, params.att, job);
-        }
-        if let Extended::FramesSend(params, reply) = request {
-            return frames::enqueue(
-                &self.0.attachments,
-                conn,
-                params.att,
-                Job::Send(params, reply),
-            );
-        }
-        let (state, conn) = (Arc::clone(&self.0), Arc::clone(conn));
-        opus_transport::task::spawn(async move { dispatch_extended(&state, &conn, request).await });
-    }
-
-    fn added_features(&self) -> &'static [&'static str] {
-        static ALL: LazyLock<Vec<&str>> = LazyLock::new(|| {
-            [
-                &ADDED_FEATURES[..],
-                &[
-                    GAPS_FEATURE,
-                    FORWARD_FEATURE,
-                    SHARES_FEATURE,
-                    PRIVATE_FEATURE,
-                    NETWORK_FEATURE,
-                    CONTENT_FEATURE,
-                    SURVEY_FEATURE,
-                    RELAY_FEATURE,
-                    REFRESH_FEATURE,
-                    CROWD_FEATURE,
-                    opus_ipc::message::state::STATE_FEATURE,
-                    opus_ipc::message::machines::MACHINES_FEATURE,
-                ],
-            ]
-            .concat()
-        });
-        &ALL
     }
 
     fn closed(&self, conn: &Arc<Conn>) {
@@ -276,12 +231,17 @@ impl Service for NodeService {
 
 /// Dispatches a request that may run concurrently with others of its connection.
 #[rustfmt::skip]
+#[expect(clippy::too_many_lines, reason = "one arm for each method")]
 async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
-    let ServiceState { ctx, attachments: atts, disk, stop, .. } = state;
-    names::pin_on_use(ctx, request.app()).await;
+    let ServiceState { ctx, attachments: atts, served, disk, overview, stop } = state;
+    let (handle, role) = (&ctx.handle, conn.peer.role);
+    let program = CallingProgram { ctx, conn };
+    if !matches!(request, Request::NameSet(..)) {
+        names::pin_on_use(ctx, request.app()).await;
+    }
 
     match request {
-        Request::NodeStatus(_, reply) => reply.end(status::status(ctx, disk, conn.peer.role).await),
+        Request::NodeStatus(_, reply) => reply.end(status::status(ctx, disk, role).await),
         Request::NodePeers(_, reply) => reply.end(node::peers(ctx).await),
         Request::NodeEvents(params, sink) => node::events(ctx, &params, sink).await,
         Request::NodeDoctor(_, reply) => {
@@ -295,7 +255,7 @@ async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
         Request::NodeLogSet(params, reply) => reply.end(node::set_log_filter(ctx, &params)),
         Request::NodeTraffic(params, reply) => reply.end(status::traffic(ctx, params).await),
         Request::NodeUsage(params, reply) => reply.end(usage::usage(ctx, params).await),
-        Request::NodeConfig(_, reply) => reply.end(config::show(ctx, conn.peer.role).await),
+        Request::NodeConfig(_, reply) => reply.end(config::show(ctx, role).await),
         Request::NodeConfigCheck(_, reply) => reply.end(config::check(ctx).await),
         Request::NodeReload(_, reply) => reply.end(config::reload(ctx).await),
         Request::NodeLimitSet(params, reply) => reply.end(lists::set(ctx, params).await),
@@ -326,86 +286,63 @@ async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
         Request::MarketWatch(_, sink) => market::watch(ctx, sink).await,
         Request::AppWhy(params, reply) => reply.end(market::why(ctx, params).await),
         Request::AppLogs(params, sink) => logs::stream(ctx, &params, sink).await,
-        Request::RouteResolve(_, reply) => reply.err(out_of_order()),
-        Request::RouteWatch(_, sink) => sink.err(out_of_order()),
-        Request::AppAttach(_, reply) => reply.err(out_of_order()),
-        Request::MembershipWatch(_, sink) => sink.err(out_of_order()),
-        Request::FramesSend(_, reply) => reply.err(out_of_order()),
-        Request::DicastDefine(_, reply) => reply.err(out_of_order()),
-        Request::AppReport(_, reply)
-        | Request::FramesFlush(_, reply)
-        | Request::DicastSet(_, reply)
-        | Request::DicastUnset(_, reply)
-        | Request::MarketWant(_, reply) => {
-            reply.err(out_of_order());
-        }
-    }
-}
-
-/// Like [`dispatch`], for the methods that features have added or extended.
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "`Extended` is non-exhaustive"
-)]
-async fn dispatch_extended(state: &ServiceState, conn: &Arc<Conn>, request: Extended) {
-    let (ctx, atts) = (&state.ctx, &state.attachments);
-    let (handle, role) = (&ctx.handle, conn.peer.role);
-    if !matches!(request, Extended::NameSet(..)) {
-        names::pin_on_use(ctx, request.app()).await;
-    }
-
-    match request {
-        Extended::AppAttach(params, reply) => attach::attach(ctx, atts, conn, params, reply).await,
-        Extended::MembershipWatch(params, sink) => {
+        Request::AppAttach(params, reply) => attach::attach(ctx, atts, conn, params, reply).await,
+        Request::MembershipWatch(params, sink) => {
             members::watch(ctx, atts, conn, params.att, sink).await;
         }
-        Extended::NameList(_, reply) => reply.end(names::list(ctx).await),
-        Extended::NameSet(params, reply) => reply.end(names::set(ctx, params).await),
-        Extended::NameForget(params, reply) => reply.end(names::forget(ctx, params).await),
-        Extended::AppReport(params, reply) => {
-            reply.end(routes::report_with(ctx, atts, &state.served, conn, params).await);
+        Request::NameList(_, reply) => reply.end(names::list(ctx).await),
+        Request::NameSet(params, reply) => reply.end(names::set(ctx, params).await),
+        Request::NameForget(params, reply) => reply.end(names::forget(ctx, params).await),
+        Request::AppReport(params, reply) => {
+            reply.end(routes::report(ctx, atts, served, conn, params).await);
         }
-        Extended::TunnelOpen(params, reply) => {
-            routes::open_tunnel(ctx, conn, params, None, reply).await;
-        }
-        Extended::TunnelOpenWith(params, permit, reply) => {
-            routes::open_tunnel(ctx, conn, params, Some(permit), reply).await;
-        }
-        Extended::TunnelOpenHttps(.., reply) => reply.err(routes::not_hosted()),
-        Extended::TunnelPermit(params, reply) => reply.end(routes::permit(ctx, conn, params).await),
-        Extended::TunnelForward(params, reply) => routes::forward(ctx, conn, params, reply).await,
-        Extended::RouteResolve(params, reply) => reply.end(routes::resolve(ctx, params).await),
-        Extended::RouteWatch(params, sink) => routes::watch(ctx, params, sink).await,
-        Extended::RouteList(params, reply) => reply.end(routes::list(ctx, params).await),
-        Extended::ShareList(_, reply) => reply.end(ctx.shares().map(KeptShares::list)),
-        Extended::ShareKeep(params, reply) => {
+        Request::TunnelOpen(params, reply) => routes::open_tunnel(ctx, conn, params, reply).await,
+        Request::TunnelPermit(params, reply) => reply.end(routes::permit(ctx, conn, params).await),
+        Request::TunnelForward(params, reply) => routes::forward(ctx, conn, params, reply).await,
+        Request::RouteResolve(params, reply) => reply.end(routes::resolve(ctx, params).await),
+        Request::RouteWatch(params, sink) => routes::watch(ctx, params, sink).await,
+        Request::RouteList(params, reply) => reply.end(routes::list(ctx, params).await),
+        Request::ShareList(_, reply) => reply.end(ctx.shares().map(KeptShares::list)),
+        Request::ShareKeep(params, reply) => {
             reply.end(async { ctx.shares()?.keep(params).await }.await);
         }
-        Extended::ShareStop(params, reply) => {
+        Request::ShareStop(params, reply) => {
             reply.end(async { ctx.shares()?.stop(&params.name).await }.await);
         }
-        Extended::NetworkShow(_, reply) => reply.end(network::show(&ctx.handle).await),
-        Extended::NetworkUpdate(params, reply) => reply.end(network::update(handle, params).await),
-        Extended::NetworkMachines(query, reply) => reply.end(machines::list(handle, query).await),
-        Extended::NetworkAmend(params, reply) => reply.end(machines::amend(handle, params).await),
-        Extended::NodeFind(params, reply) => reply.end(machines::find(ctx, role, params).await),
-        Extended::NodeRunning(_, reply) => reply.end(state.overview.running(ctx).await),
-        Extended::ContentPut(params, reply) => reply.end(content::put(ctx, params).await),
-        Extended::ContentWant(params, reply) => reply.end(content::want(ctx, params).await),
-        Extended::ContentReport(params, reply) => reply.end(content::report(ctx, params)),
-        Extended::ContentShow(params, reply) => reply.end(content::show(ctx, params).await),
-        Extended::OverlayTree(params, reply) => {
+        Request::NetworkShow(_, reply) => reply.end(network::show(handle).await),
+        Request::NetworkUpdate(params, reply) => reply.end(network::update(handle, params).await),
+        Request::NetworkMachines(query, reply) => reply.end(machines::list(handle, query).await),
+        Request::NetworkAmend(params, reply) => reply.end(machines::amend(handle, params).await),
+        Request::NodeFind(params, reply) => reply.end(machines::find(ctx, role, params).await),
+        Request::NodeRunning(_, reply) => reply.end(overview.running(ctx).await),
+        Request::ContentPut(params, reply) => reply.end(content::put(ctx, params).await),
+        Request::ContentWant(params, reply) => reply.end(content::want(ctx, params).await),
+        Request::ContentReport(params, reply) => reply.end(content::report(ctx, params)),
+        Request::ContentShow(params, reply) => reply.end(content::show(ctx, params).await),
+        Request::OverlayTree(params, reply) => {
             reply.end(trees::tree(ctx, role, &params.app).await);
         }
-        Extended::AppRefresh(params, reply) => reply.end(refresh::refresh(ctx, &params.app).await),
-        Extended::CrowdShow(params, reply) => reply.end(crowd::show(ctx, &params.app).await),
-        Extended::NodeRelay(_, reply) => reply.end(status::relay(ctx).await),
-        Extended::NodePing(params, reply) => reply.end(ping::ping(ctx, role, params).await),
-        request => Box::pin(state::dispatch(ctx, conn, request)).await,
+        Request::AppRefresh(params, reply) => reply.end(refresh::refresh(ctx, &params.app).await),
+        Request::CrowdShow(params, reply) => reply.end(crowd::show(ctx, &params.app).await),
+        Request::NodeRelay(_, reply) => reply.end(status::relay(ctx).await),
+        Request::NodePing(params, reply) => reply.end(ping::ping(ctx, role, params).await),
+        Request::StateGet(params, reply) => reply.end(program.get(params).await),
+        Request::StateList(params, reply) => reply.end(program.list(params).await),
+        Request::StateCommit(params, reply) => reply.end(program.commit(params).await),
+        Request::StateShow(params, reply) => reply.end(program.show(params).await),
+        Request::StateSecrets(params, reply) => reply.end(program.secrets(params).await),
+        Request::StateSetSecret(params, reply) => reply.end(program.set_secret(params).await),
+        Request::StateExport(params, reply) => reply.end(program.export(params).await),
+        Request::StatePrepare(params, reply) => reply.end(program.prepare(params).await),
+        Request::StateLoad(params, reply) => reply.end(program.load(params).await),
+        Request::FramesSend(..)
+        | Request::BeginFile(..)
+        | Request::FramesFlush(..)
+        | Request::DicastDefine(..)
+        | Request::DicastSet(..)
+        | Request::DicastUnset(..)
+        | Request::MarketWant(..) => {
+            request.refuse(Fault::new(Code::Internal, "the request has lost its place in order"));
+        }
     }
-}
-
-/// The fault for a request that reached the wrong dispatcher, which is a bug.
-fn out_of_order() -> Fault {
-    Fault::new(Code::Internal, "the request reached the wrong handler")
 }

@@ -15,9 +15,17 @@ use super::{
     find::{self, SocketSearch},
 };
 
-/// Connects to the node that the options select. Fails at once if it is not running.
+/// Connects to the node that the options select. Fails at once if it is not running, or is older
+/// than this command.
 pub(super) async fn connect(global: &Global) -> Result<Client, Failure> {
     connect_with_retry(global, Duration::ZERO).await
+}
+
+/// Like [`connect`], also for a node that has not been restarted since an upgrade.
+pub(super) async fn connect_any_version(global: &Global) -> Result<Client, Failure> {
+    let mut config = find::client_config(Duration::ZERO);
+    config.any_version = true;
+    SocketSearch::new(global)?.connect(&config).await
 }
 
 /// Like [`connect`], but the client retries for `patience` if the node goes away later.
@@ -25,7 +33,8 @@ pub(super) async fn connect_with_retry(
     global: &Global,
     patience: Duration,
 ) -> Result<Client, Failure> {
-    SocketSearch::new(global)?.connect(patience).await
+    let config = find::client_config(patience);
+    SocketSearch::new(global)?.connect(&config).await
 }
 
 /// The node's view of `app`.
@@ -82,8 +91,9 @@ pub(super) fn is_for_next_start(global: &Global, failure: &Failure) -> bool {
 pub(super) fn network(global: &Global) -> Result<String, Failure> {
     let is_given = global.network.is_some() || std::env::var_os("OPUS_NETWORK").is_some();
     if names_node(global) && !is_given {
-        let asked =
-            super::executor::blocking(async { Ok(connect(global).await?.welcome().network) });
+        let asked = super::executor::blocking(async {
+            Ok(connect_any_version(global).await?.welcome().network)
+        });
         if let Ok(network) = asked {
             return Ok(network);
         }

@@ -10,8 +10,7 @@ use opus_config::{
     wall_clock::since_1970,
 };
 use opus_ipc::{
-    Code,
-    client::{CallError, Client},
+    client::Client,
     message::{Check, NodeConfigCheck, NodeDoctor},
 };
 use opus_runtime::service::clock;
@@ -58,13 +57,7 @@ pub(super) async fn doctor(
 
 /// The node checks its own files: it has other paths, rights and limits than this process.
 async fn ask(client: &Client) -> Result<Vec<Check>, Failure> {
-    // A node that refuses these checks, such as an older one, can still report its own.
-    let mut checks = match client.call(&NodeConfigCheck {}).await {
-        Err(CallError::Fault(it)) if matches!(it.code, Code::Unsupported | Code::Denied) => {
-            Vec::new()
-        }
-        checks => checks?,
-    };
+    let mut checks = client.call(&NodeConfigCheck {}).await?;
     checks.extend(client.call(&NodeDoctor {}).await?);
     Ok(checks)
 }

@@ -133,18 +133,10 @@ impl From<Fault> for Failure {
             | Code::Unavailable
             | Code::Internal => Exit::Failed,
         };
-        let message = fault.to_string();
-        // After an upgrade, the running node may lack a method that this command calls. Nodes add
-        // help to `unsupported` only in that case.
-        let restart = "restart the node if it runs an older version";
-        let help = match fault.help {
-            Some(help) if fault.code == Code::Unsupported => Some(format!("{help}; {restart}")),
-            help => help,
-        };
         Self {
             exit,
-            message,
-            help,
+            message: fault.to_string(),
+            help: fault.help,
         }
     }
 }
@@ -163,6 +155,7 @@ impl From<ConnectError> for Failure {
                 }
             }
             ConnectError::Refused(fault) => fault.into(),
+            ConnectError::OlderNode { .. } => Self::failed(error.to_string()),
             ConnectError::Protocol(error) => Self::failed(format!(
                 "the socket does not belong to an Opus node: {error}"
             )),
@@ -252,13 +245,6 @@ mod tests {
         let failure = Failure::from(fault);
         assert_eq!(failure.exit, Exit::Denied);
         assert_eq!(failure.to_string(), "not yours (denied)\n  try: sudo");
-    }
-
-    #[test]
-    fn unsupported_call_suggests_a_restart_whatever_its_text() {
-        let failure = Failure::from(Fault::new(Code::Unsupported, "").help("look"));
-        let help = "look; restart the node if it runs an older version";
-        assert_eq!(failure.help.unwrap(), help);
     }
 
     #[test]

@@ -57,8 +57,8 @@ impl SocketSearch {
         })
     }
 
-    /// Connects to the first node that matches; `patience` is for a node that goes away later.
-    pub(super) async fn connect(self, patience: Duration) -> Result<Client, Failure> {
+    /// Connects to the first node that matches.
+    pub(super) async fn connect(self, config: &client::Config) -> Result<Client, Failure> {
         let mut tried = Vec::new();
         let mut cause = io::Error::from(crate::sys::Errno::NOENT);
         for Candidate { socket, data_dir } in self.candidates {
@@ -66,15 +66,17 @@ impl SocketSearch {
             if tried.contains(&name) {
                 continue;
             }
-            let mut config = client::Config::new("opus-node");
-            config.patience = patience;
-            config.pause_max = REDIAL_PAUSE_MAX;
-            let dial = Box::new(client::Paths::new(vec![socket]));
-            match (Client::with(dial, config).await, data_dir) {
+            let dial = Box::new(client::Paths::new(vec![socket.clone()]));
+            match (Client::with(dial, config.clone()).await, data_dir) {
                 (Ok(client), None) => return Ok(client),
                 (Ok(client), Some(dir)) if runs_in(&client, &dir).await => return Ok(client),
                 // Another node; the error must not claim that it is silent.
                 (Ok(_) | Err(ConnectError::Protocol(_)), Some(_)) => continue,
+                (Err(ConnectError::OlderNode { .. }), Some(dir))
+                    if !serves(socket.clone(), &dir).await =>
+                {
+                    continue;
+                }
                 (Err(ConnectError::NoNode { error, .. }), _) => {
                     if cause.kind() == io::ErrorKind::NotFound {
                         cause = error;
@@ -93,6 +95,15 @@ impl SocketSearch {
             );
         }
         Err(failure)
+    }
+}
+
+/// The settings of a command's client; `patience` is for a node that goes away later.
+pub(super) fn client_config(patience: Duration) -> client::Config {
+    client::Config {
+        patience,
+        pause_max: REDIAL_PAUSE_MAX,
+        ..client::Config::new("opus-node")
     }
 }
 
@@ -173,6 +184,14 @@ fn candidates(global: &Global, merged: &MergedConfig) -> Vec<Candidate> {
     candidates
 }
 
+/// Whether `socket` leads to the node in `data_dir`, whatever its version.
+async fn serves(socket: PathBuf, data_dir: &Path) -> bool {
+    match Client::connect_any_version(&[socket], "opus-node").await {
+        Ok(client) => runs_in(&client, data_dir).await,
+        Err(_) => false,
+    }
+}
+
 /// Whether `data_dir` is the data directory of the node behind `client`.
 async fn runs_in(client: &Client, data_dir: &Path) -> bool {
     if let Ok(config) = client.call(&NodeConfig {}).await {
@@ -181,7 +200,7 @@ async fn runs_in(client: &Client, data_dir: &Path) -> bool {
             .and_then(|it| it.canonicalize().ok());
         return theirs.is_some() && theirs == data_dir.canonicalize().ok();
     }
-    // Older nodes do not report their directory, but its lock file names their process.
+    // `status` and `drain` must also find a node without that method. The lock names its process.
     let holder = opus_text::file::read_document(&data_dir.join("lock")).unwrap_or_default();
     let status = client.call(&NodeStatus {}).await;
     status.is_ok_and(|status| holder.trim().parse() == Ok(status.pid))

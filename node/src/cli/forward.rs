@@ -38,7 +38,7 @@ use super::{
     output::note,
     session::{self, Session, SessionArgs},
     share::{
-        lookup::{has_replica, require_feature, retirement},
+        lookup::{has_replica, retirement},
         port::{PortMap, PortRange, check_distinct},
     },
 };
@@ -136,7 +136,6 @@ pub(super) fn forward(global: &Global, args: &ForwardArgs) -> Result<Exit, Failu
     }
     session::run_to(io::stderr(), global, &args.session, async |session| {
         let client = session.connect().await?;
-        require_feature(&client, "tunnel")?;
         let app = args.access.enter(&client, &args.app).await?;
         session.event("ready", json!({"app": app, "listen": ["-"]}), "");
         let opener = Opener::new(client, Reporter::new(session, true));
@@ -162,7 +161,6 @@ pub(super) async fn to_kept(client: &Client, args: &ForwardArgs) -> Result<Share
 /// a permit is missing.
 pub(super) async fn serve(session: &Session, args: &ForwardArgs) -> Result<(), Failure> {
     let client = session.connect().await?;
-    require_feature(&client, "tunnel")?;
     let ports = args.ports();
     let listeners = ports.iter().map(|&port| bind(args, port));
     let listeners = listeners.collect::<Result<Vec<_>, _>>()?;

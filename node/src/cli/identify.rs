@@ -13,9 +13,9 @@ use opus_config::{
 use opus_core::NodeId;
 use opus_ipc::{
     client::{CallError, Client},
-    message::{Code, NodeConfig, NodePeers, machines::MACHINES_FEATURE},
+    message::{Code, NodeConfig, NodePeers},
 };
-use opus_member::names::{self, ID_LETTERS, ID_LETTERS_MIN, ID_PREFIX, PeerChoice};
+use opus_member::names::ID_PREFIX;
 use serde_json::json;
 
 use super::{
@@ -45,11 +45,6 @@ pub(super) async fn find_node(
     let whole = parse_node(text);
     if whole.is_ok() {
         return whole;
-    }
-    if !client.has_feature(MACHINES_FEATURE) {
-        return find_at_released_node(client, text, grants)
-            .await?
-            .map_or(whole, Ok);
     }
 
     let node = match client.find_node(text, grants).await {
@@ -83,38 +78,6 @@ pub(super) async fn find_grantees(
         nodes.push(PeerName(find_node(client, text, true).await?));
     }
     Ok(nodes)
-}
-
-/// A node that has not been restarted since an upgrade cannot search, but lists its peers.
-async fn find_at_released_node(
-    client: &Client,
-    text: &str,
-    grants: bool,
-) -> Result<Option<NodeId>, Failure> {
-    let guests = client
-        .network()
-        .await
-        .map(|view| view.members)
-        .unwrap_or_default();
-    let guests: Vec<_> = guests
-        .iter()
-        .flat_map(|guest| parse_node(&guest.peer))
-        .collect();
-    let choices: Vec<_> = with_peers(client, &guests)
-        .await?
-        .into_iter()
-        .map(PeerChoice::unnamed)
-        .collect();
-
-    let mut found = names::select(
-        text,
-        &choices,
-        if grants { ID_LETTERS } else { ID_LETTERS_MIN },
-    );
-    if found.len() > 1 {
-        return Err(Failure::usage(format!("{text} is ambiguous")).help("pass a whole peer id"));
-    }
-    Ok(found.pop_first())
 }
 
 /// Reads the nodes that lose a right. Peer ids have no checksum, and a mistyped one would leave the
@@ -202,7 +165,7 @@ pub(super) fn id(global: &Global, args: &IdArgs, output: &mut Output) -> Result<
     show(&path, identity.node(), output)
 }
 
-/// The key file and the identity of the node that the options name. Older nodes report no file.
+/// The key file and the identity of the node that the options name. A component gets no file.
 async fn of_running_node(global: &Global) -> Result<(PathBuf, NodeId), Failure> {
     let client = connect(global).await?;
     let config = client.call(&NodeConfig {}).await.ok();

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     args::Global,
-    connect::connect,
+    connect::connect_any_version,
     executor::blocking,
     exit::{Exit, Failure},
     output::note,
@@ -147,7 +147,7 @@ pub(super) fn stop_node(data_dir: &Path) -> Result<(), Failure> {
     };
     blocking(async {
         // A node that is stopping by itself takes no more calls.
-        if let Ok(client) = connect(&global).await {
+        if let Ok(client) = connect_any_version(&global).await {
             drop(client.call(&NodeDrain { ms: None }).await);
         }
 

@@ -6,10 +6,7 @@ use std::{
 };
 
 use opus_config::{Config, JOINED_FILE, keys, layers::Values, state::StateDir};
-use opus_ipc::message::{
-    NodeStatus,
-    machines::{MACHINES_FEATURE, NetworkAmend},
-};
+use opus_ipc::message::{NodeStatus, machines::NetworkAmend};
 use serde_json::json;
 
 use super::{
@@ -118,8 +115,7 @@ async fn say_farewell(global: &Global, is_closed: bool) -> Result<Farewell, Fail
     };
     let status = client.call(&NodeStatus {}).await?;
 
-    let can_tell = is_closed && client.has_feature(MACHINES_FEATURE);
-    if can_tell {
+    if is_closed {
         let mut amend = NetworkAmend::default();
         amend.leave = true;
         client.amend_network(&amend).await?;
@@ -134,6 +130,6 @@ async fn say_farewell(global: &Global, is_closed: bool) -> Result<Farewell, Fail
 
     Ok(Farewell {
         pid: Some(status.pid),
-        is_heard: can_tell && status.peers > 0,
+        is_heard: is_closed && status.peers > 0,
     })
 }

@@ -14,7 +14,7 @@ use opus_ipc::{
     client::Client,
     message::{
         ConfigView, NodeConfig, NodeDoctor, NodeLimitSet, NodeReload, NodeStatus, Status,
-        refresh::REFRESH_FEATURE, relay::RelayStatus,
+        relay::RelayStatus,
     },
 };
 use serde::Serialize;
@@ -87,8 +87,7 @@ pub(super) async fn limit(
 ) -> Result<Exit, Failure> {
     let params = params(args)?;
     let client = connect(global).await?;
-    // A released node lacks the method.
-    let relay = client.relay().await.unwrap_or_default();
+    let relay = client.relay().await?;
     if let Some(warning) = args
         .carry
         .as_deref()
@@ -118,7 +117,7 @@ pub(super) async fn limit(
     if args.hosting.is_some() && config.text(keys::HOSTING.name) != Some(NONE) {
         warn_of_system(&client).await?;
     }
-    warn_of_full_relay(client.relay().await.unwrap_or_default());
+    warn_of_full_relay(client.relay().await?);
     let mut document: Map<String, Value> = rows
         .iter()
         .map(|row| (row.name.to_owned(), json!(row)))
@@ -150,7 +149,6 @@ pub(super) async fn ban(
     is_banned: bool,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
-    let key = keys::HOSTING_BANNED.name;
     let named = app.parse::<AppRef>();
     let named = named.map_err(|why| Failure::usage(format!("{app:?}: {why}")))?;
     let client = connect(global).await?;
@@ -163,20 +161,9 @@ pub(super) async fn ban(
         Some(_) => named.to_string(),
         None => view_of(&client, app).await?.app,
     };
-    let (key, value) = if client.has_feature(REFRESH_FEATURE) {
-        (
-            if is_banned { "ban.add" } else { "ban.remove" },
-            app.clone(),
-        )
-    } else {
-        // A released node takes only the whole list.
-        let mut banned = list(&client.call(&NodeConfig {}).await?, key);
-        banned.retain(|other| *other != app);
-        banned.extend(is_banned.then(|| app.clone()));
-        (key, json!(banned).to_string())
-    };
+    let key = if is_banned { "ban.add" } else { "ban.remove" };
     let params = NodeLimitSet {
-        values: [(key.to_owned(), value)].into(),
+        values: [(key.to_owned(), app.clone())].into(),
     };
     if !client.call(&params).await?.overridden.is_empty() {
         let cause = "OPUS_HOSTING_BANNED overrides this command; restart the node without it";

@@ -11,7 +11,7 @@ use opus_ipc::{
     client::Client,
     message::{
         NodePeers,
-        machines::{MACHINES_FEATURE, MachineLine, MachineList, NetworkAmend},
+        machines::{MachineLine, MachineList, NetworkAmend},
         network::{NetworkUpdate, NetworkView},
     },
 };
@@ -32,7 +32,7 @@ use super::{
 
 /// Members dial their server at least every 8 s, and a dial may take 10 s.
 const MEMBER_WAIT: Duration = Duration::from_secs(20);
-/// A connected member has told all that it knows by then, even a released one.
+/// A connected member has told all that it knows by then.
 const COMPARISON_WAIT: Duration = Duration::from_secs(7);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -88,10 +88,6 @@ pub(super) async fn members(
         return list(&client, output).await;
     };
 
-    if !client.has_feature(MACHINES_FEATURE) {
-        let message = "the running node is older than this command, and has no list of machines";
-        return Err(Failure::failed(message).help("restart the node"));
-    }
     match command {
         MembersCommand::Rename { peer, new, key } => rename(&client, peer, new, key, output).await,
         MembersCommand::Forget { peers, key } => forget(&client, peers, key, output).await,
@@ -118,45 +114,8 @@ pub(super) fn mention(machine: &MachineLine) -> String {
     }
 }
 
-/// Returns all machines. A released node knows only its own guests, and not who is online.
-pub(super) async fn machines_of(
-    client: &Client,
-    view: &NetworkView,
-    call: bool,
-) -> Result<MachineList, Failure> {
-    if client.has_feature(MACHINES_FEATURE) {
-        return Ok(client.machines(call).await?);
-    }
-
-    let line = |peer: &String, state: &str| {
-        let mut line = MachineLine::default();
-        (line.peer, line.state) = (peer.clone(), state.to_owned());
-        (line.older, line.in_charter) = (true, state == "expelled");
-        line
-    };
-    let mut list = MachineList::default();
-    for member in &view.members {
-        let mut guest = line(&member.peer, &member.state);
-        (guest.name, guest.joined) = (member.label.clone(), Some(member.joined));
-        guest.online = member.peer == client.welcome().node;
-        list.machines.push(guest);
-    }
-
-    let others = view
-        .expelled
-        .iter()
-        .filter(|peer| view.members.iter().all(|member| member.peer != **peer));
-    list.machines
-        .extend(others.map(|peer| line(peer, "expelled")));
-    Ok(list)
-}
-
 /// Gives the members of a restored or replaced server the time to tell it what it has missed.
 pub(super) async fn wait_for_members(client: &Client) -> Result<(), Failure> {
-    if !client.has_feature(MACHINES_FEATURE) {
-        return Ok(());
-    }
-
     let mut deadline = Instant::now() + MEMBER_WAIT;
     while Instant::now() < deadline && client.machines(false).await?.in_doubt {
         if !client.call(&NodePeers {}).await?.is_empty() {
@@ -173,7 +132,7 @@ async fn list(client: &Client, output: &mut Output) -> Result<Exit, Failure> {
         mut machines,
         in_doubt,
         ..
-    } = machines_of(client, &view, true).await?;
+    } = client.machines(true).await?;
     let me = client.welcome().node;
     words::sort_machines(&mut machines, &me);
 
@@ -184,9 +143,6 @@ async fn list(client: &Client, output: &mut Output) -> Result<Exit, Failure> {
         show_codes(to, &view, now_s)
     })?;
 
-    if !client.has_feature(MACHINES_FEATURE) {
-        note("the running node is older than this command, and lists only its own guests");
-    }
     if machines.iter().any(|machine| machine.name_shared) {
         warn("an ambiguous name selects no machine; try: opus-node members rename PEER NAME");
     }

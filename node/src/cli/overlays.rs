@@ -160,10 +160,11 @@ fn show(to: &mut dyn Write, view: &OverlayView) -> io::Result<()> {
             "  below      {peer}  {rtt_ms:.1} ms, {covered} in its branch"
         )?;
     }
-    if let (Some(true), Some(forged)) = (line.signed, place.forged) {
+    if line.signed {
+        let forged = place.forged;
         writeln!(to, "  frames     signed; {forged} forged ones discarded")?;
     }
-    for avoided in place.avoided.iter().flatten() {
+    for avoided in &place.avoided {
         let (peer, why, for_s) = (&avoided.peer, &avoided.why, avoided.for_s);
         writeln!(to, "  avoided    {peer}  {why}, for {for_s} s")?;
     }
@@ -229,9 +230,9 @@ mod tests {
         OverlayView {
             line,
             place: Place {
-                forged: None,
+                forged: 0,
                 path: Vec::new(),
-                avoided: None,
+                avoided: Vec::new(),
                 rtt_ms: None,
                 delay_ms: Some(0.0),
                 direct_ms: Some(0.0),

@@ -4,7 +4,6 @@
 use opus_apps::{AppKind, PeerName, PermitClaim, PermitRole, StateRight, store_name};
 use opus_config::wall_clock::since_1970;
 use opus_core::NodeId;
-use opus_ipc::message::PRIVATE_FEATURE;
 use serde_json::json;
 use time::{Date, Month, Time};
 
@@ -36,12 +35,11 @@ pub(super) fn permit(
 ) -> Result<Exit, Failure> {
     let node = parse_node(&args.node).or_else(|not_whole| {
         blocking(async {
-            find_node(
-                &connect(global).await.map_err(|_| not_whole)?,
-                &args.node,
-                true,
-            )
-            .await
+            match connect(global).await {
+                Ok(client) => find_node(&client, &args.node, true).await,
+                Err(failure) if failure.exit == Exit::Failed => Err(failure),
+                Err(_) => Err(not_whole),
+            }
         })
     })?;
     let role = args.role.to_ascii_lowercase();
@@ -57,7 +55,7 @@ pub(super) fn permit(
     }
     let (claimed, name) = match store_right(&role) {
         Some(right) => (right.role(), store_name(&app.name)),
-        // Released nodes could not decode `connect` as a fourth role.
+        // A permit signs `connect` as the role that receives.
         None => (
             role.parse().unwrap_or(PermitRole::Receive),
             app.name.clone(),
@@ -99,9 +97,6 @@ pub(super) async fn revoke(
     owner.amend(&client, &mut found, revoke).await?;
     let OwnedApp { app, spec } = found;
     warn_of_revoked_hosts(&spec);
-    if !client.has_feature(PRIVATE_FEATURE) {
-        warn("this node runs an older version, which passes revocations on but ignores them");
-    }
     if spec.kind == AppKind::Service && !spec.is_private() && spec.state.is_none() {
         warn(PUBLIC_WARNING);
     }

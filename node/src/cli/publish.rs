@@ -22,10 +22,8 @@ use opus_config::units;
 use opus_ipc::{
     Code,
     client::{CallError, Client, SendTotals, Sender},
-    message::{
-        As, AttachParams, Attached, MemberEvent, MemberState, MembersParams, crowd::CROWD_FEATURE,
-    },
-    wire::{MESSAGE_MAX, PAYLOAD_MAX},
+    message::{As, AttachParams, Attached, MemberEvent, MemberState, MembershipWatch},
+    wire::MESSAGE_MAX,
 };
 use opus_model::Class;
 use serde_json::json;
@@ -91,9 +89,7 @@ pub(super) async fn publish(
     let credentials = &args.credentials;
     let mut params = credentials.params(&client, &args.app, As::Source).await?;
     params.standby = args.standby;
-    let has_more = client.has_feature("more");
-    let line_bytes_max = if has_more { MESSAGE_MAX } else { PAYLOAD_MAX };
-    let read = || Outgoing::read(source, args.lines.then_some(line_bytes_max));
+    let read = || Outgoing::read(source, args.lines.then_some(MESSAGE_MAX));
     let (sender, mut input) = if args.standby {
         let mut input = read();
         (stand_by(&client, params, &mut input).await?, input)
@@ -108,7 +104,7 @@ pub(super) async fn publish(
     };
     if let Some(mut sender) = sender {
         let spec = spec_of(&client, &sender.attached().app).await;
-        prepare(&client, &mut sender, &mut input, spec.as_ref(), args);
+        prepare(&mut sender, &mut input, spec.as_ref(), args);
         summary.sinks = wait_for_sinks(&client, &mut sender, args).await?;
         let started = Instant::now();
         summary.app.clone_from(&sender.attached().app);
@@ -142,18 +138,12 @@ pub(super) async fn publish(
 }
 
 /// Adapts the batches to the application, and declares a file.
-fn prepare(
-    client: &Client,
-    sender: &mut Sender,
-    input: &mut Outgoing,
-    spec: Option<&Spec>,
-    args: &PublishArgs,
-) {
+fn prepare(sender: &mut Sender, input: &mut Outgoing, spec: Option<&Spec>, args: &PublishArgs) {
     let is_complete = spec.is_some_and(|spec| spec.class() == Class::Complete);
 
     match input {
         Outgoing::File(file) => {
-            file.has_full_frames = is_complete && client.has_feature(CROWD_FEATURE);
+            file.has_full_frames = is_complete;
             sender.begin_file(file.bytes());
         }
         // Nothing slows down a timed source, and batches of short lines would overflow the queues
@@ -278,7 +268,7 @@ async fn count_sinks(
         return Ok(());
     }
     let is_group = has_many_senders(client, &attached.app).await;
-    let mut members = client.watch(&MembersParams::new(attached.att)).await?;
+    let mut members = client.watch(&MembershipWatch { att: attached.att }).await?;
     let (mut joined, mut unlisted) = (BTreeSet::new(), 0);
     while *count < wanted {
         match members.next().await.ok_or(CallError::Lost(None))?? {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use clap::Args;
-use opus_ipc::message::{ListedReplica, ReplicaPage, ResolveParams, Resolved};
+use opus_ipc::message::{ListedReplica, ReplicaPage, Resolved, RouteResolve};
 
 use super::{
     args::Global,
@@ -14,7 +14,6 @@ use super::{
     exit::{Exit, Failure},
     identify::complete_peer,
     output::{Output, table},
-    share::lookup::require_feature,
 };
 
 /// Options of `resolve`.
@@ -46,14 +45,11 @@ pub(super) async fn resolve(
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let client = connect(global).await?;
-    if args.all || args.client.is_some() {
-        require_feature(&client, "routes")?;
-    }
     if args.all {
         let all = ReplicaPage::new(client.replicas(&args.app).await?, None);
         return output.done(&all, |to| show_all(to, &all.nodes));
     }
-    let mut params = ResolveParams::new(&args.app);
+    let mut params = RouteResolve::new(&args.app);
     (params.n, params.client) = (args.count, args.client);
     if let Some(near) = &args.near {
         params.near = Some(complete_peer(&client, near).await?);

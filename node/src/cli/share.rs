@@ -16,7 +16,7 @@ use futures::future::join_all;
 use opus_apps::Permit;
 use opus_ipc::{
     client::{Attachment, CallError, Client},
-    message::{Proto, SHARES_FEATURE, ShareKeep},
+    message::{Proto, ShareKeep},
 };
 use serde_json::json;
 use tokio::{
@@ -211,10 +211,7 @@ impl Replica<'_> {
         let ports = self.args.ports().enumerate();
         let tcp = ports.filter_map(|(index, it)| (it.map.proto == Proto::Tcp).then_some(index));
         let down: Vec<_> = tcp.filter(|&index| health[index] != Some(true)).collect();
-        // An older node has only one state for all ports.
-        let serves_some = self.client.has_feature(SHARES_FEATURE)
-            && health.contains(&Some(true))
-            && !health.contains(&None);
+        let serves_some = health.contains(&Some(true)) && !health.contains(&None);
         (down.is_empty() || serves_some, down)
     }
 

@@ -9,7 +9,7 @@ use std::{
 use clap::{Args, Parser, Subcommand};
 use opus_ipc::{
     client::Client,
-    message::{Empty, Role, SHARES_FEATURE, ShareKeep, ShareLine, ShareState},
+    message::{Empty, Role, ShareKeep, ShareLine, ShareState},
 };
 use opus_runtime::service::KeptRun;
 use serde_json::{Value, json};
@@ -22,10 +22,7 @@ use super::{
     forward::{self, ForwardArgs},
     output::{IS_IN_NODE, Output, note, table, warn},
     session::{Session, SessionArgs, run_in_node},
-    share::{
-        self, ShareArgs,
-        lookup::{is_private, require_feature},
-    },
+    share::{self, ShareArgs, lookup::is_private},
 };
 
 /// Pause before a failed command starts again.
@@ -71,7 +68,6 @@ pub(super) async fn shares(
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let client = connect(global).await?;
-    require_feature(&client, SHARES_FEATURE)?;
     if let Some(SharesCommand::Stop { name }) = &args.command {
         client.stop_share(name).await?;
         output.done(&Empty {}, |to| writeln!(to, "{name} is stopped"))
@@ -171,7 +167,6 @@ pub(super) async fn keep_forward(
 /// Fails before a key is created or a service deployed in vain.
 async fn connect_as_admin(global: &Global, args: &SessionArgs) -> Result<Client, Failure> {
     let client = args.connect(global, args.duration()).await?;
-    require_feature(&client, SHARES_FEATURE)?;
     if client.welcome().role != Role::Admin {
         let failure = Failure::new(Exit::Denied, "--keep needs the admin role");
         return Err(failure.help("run it as the node's user, or join the group opus-admin"));

@@ -15,7 +15,7 @@ use opus_text::terminal;
 
 use super::{
     args::{DrainArgs, EventsArgs, Global, StatusArgs},
-    connect::connect,
+    connect::{connect, connect_any_version},
     dicast::node_count,
     exit::{Exit, Failure},
     output::{Output, duration, table},
@@ -41,7 +41,7 @@ pub(super) async fn status(
     args: &StatusArgs,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
-    let client = connect(global).await?;
+    let client = connect_any_version(global).await?;
     let mut ticks = tokio::time::interval(WATCH_INTERVAL);
     loop {
         ticks.tick().await;
@@ -63,7 +63,7 @@ pub(super) async fn status(
             return Ok(exit);
         }
 
-        // A released node lacks the method, and hosts nothing.
+        // A component may not call these methods, and an older node lacks them.
         let hosted = client.content(None).await.unwrap_or_default().lines;
         let relay = client
             .relay()
@@ -126,7 +126,7 @@ pub(super) async fn drain(
     args: &DrainArgs,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
-    let client = connect(global).await?;
+    let client = connect_any_version(global).await?;
     let answer = client.call(&NodeDrain { ms: args.ms }).await?;
     output.done(&answer, |to| {
         writeln!(to, "draining: the node will leave its overlays, then stop")

@@ -143,21 +143,32 @@ pub(super) fn draw(client: &Client) -> Result<Ticket, Failure> {
 
 /// Reads a time such as `7d` or `90 min`, as seconds.
 fn parse_lifetime(text: &str) -> Result<u64, &'static str> {
-    let text = text.trim().to_ascii_lowercase();
-    let number = text.trim_end_matches(|it: char| it.is_ascii_alphabetic());
-    let unit_s = match &text[number.len()..] {
-        "s" | "second" | "seconds" => 1,
-        "m" | "min" | "minute" | "minutes" => 60,
-        "h" | "hour" | "hours" => 3_600,
-        "d" | "day" | "days" => DAY_S,
-        _ => return Err("needs the unit s, m, h or d, as in 7d"),
-    };
-    let seconds = number
-        .trim()
-        .parse()
-        .map_or(0, |it: u64| it.saturating_mul(unit_s));
-    let is_valid = (1..=LIFETIME_S_MAX).contains(&seconds);
-    is_valid
-        .then_some(seconds)
-        .ok_or("must be a whole number with a unit, from 1s to 90d")
+    // In lower case, `M` is a minute and not a month.
+    let lifetime = humantime::parse_duration(&text.to_ascii_lowercase());
+    match lifetime.map(|lifetime| lifetime.as_secs()) {
+        Ok(seconds @ 1..=LIFETIME_S_MAX) => Ok(seconds),
+        _ => Err("must be a time from 1s to 90d, with the unit s, m, h or d"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lifetime_has_a_unit_and_at_most_90_days() {
+        for (text, seconds) in [
+            ("1s", 1),
+            (" 90 min ", 5_400),
+            ("5M", 300),
+            ("2 Hours", 7_200),
+            ("1d 12h", 129_600),
+            ("90d", LIFETIME_S_MAX),
+        ] {
+            assert_eq!(parse_lifetime(text), Ok(seconds), "{text}");
+        }
+        for text in ["", "7", "0s", "10ms", "-1d", "91d", "99999999999999999999d"] {
+            assert!(parse_lifetime(text).is_err(), "{text}");
+        }
+    }
 }

@@ -7,7 +7,7 @@ use opus_core::Bucket;
 use opus_ipc::{
     Method,
     message::{Code, Fault},
-    serve::{Conn, Extended, Notice, Request, Service},
+    serve::{Conn, Notice, Request, Service},
 };
 use opus_swarm::Clock;
 
@@ -56,23 +56,15 @@ fn too_many() -> Fault {
 impl Service for RateLimited {
     fn call(&self, conn: &Arc<Conn>, request: Request) {
         let exempt = [Method::FramesSend, Method::FramesRecv, Method::FramesFlush];
-        if exempt.contains(&request.method()) || self.admits() {
+        let method = request.method();
+        if exempt.contains(&method) || STORE_METHODS.contains(&method.name()) || self.admits() {
             return self.service.call(conn, request);
         }
         request.refuse(too_many());
     }
 
-    fn call_extended(&self, conn: &Arc<Conn>, request: Extended) {
-        let is_exempt =
-            matches!(request, Extended::FramesSend(..)) || STORE_METHODS.contains(&request.name());
-        if is_exempt || self.admits() {
-            return self.service.call_extended(conn, request);
-        }
-        request.refuse(too_many());
-    }
-
-    fn added_features(&self) -> &'static [&'static str] {
-        self.service.added_features()
+    fn extra_features(&self) -> &'static [&'static str] {
+        self.service.extra_features()
     }
 
     fn closed(&self, conn: &Arc<Conn>) {
@@ -92,8 +84,8 @@ mod tests {
     use opus_ipc::{
         client::{self, Client, Local},
         message::{
-            AppDetach, Empty, FramesFlush,
-            state::{STATE_FEATURE, StateGet, StateValues},
+            AppDetach, Empty, Flushed, FramesFlush,
+            state::{StateGet, StateValues},
         },
         serve::{About, Peer, Server},
     };
@@ -106,25 +98,15 @@ mod tests {
     impl Service for AcceptAll {
         #[expect(
             clippy::wildcard_enum_match_arm,
-            reason = "the test asks for these two only"
+            reason = "the test asks for these only"
         )]
         fn call(&self, _: &Arc<Conn>, request: Request) {
             match request {
-                Request::AppDetach(_, reply) | Request::FramesFlush(_, reply) => {
-                    reply.ok(&Empty {});
-                }
+                Request::AppDetach(_, reply) => reply.ok(&Empty {}),
+                Request::FramesFlush(_, reply) => reply.ok(&Flushed::default()),
+                Request::StateGet(_, reply) => reply.ok(&StateValues::default()),
                 other => other.refuse(Fault::new(Code::Unsupported, "not asked for")),
             }
-        }
-
-        fn call_extended(&self, _: &Arc<Conn>, request: Extended) {
-            if let Extended::StateGet(_, reply) = request {
-                reply.ok(&StateValues::default());
-            }
-        }
-
-        fn added_features(&self) -> &'static [&'static str] {
-            &[STATE_FEATURE]
         }
     }
 
@@ -143,7 +125,7 @@ mod tests {
         let about = About {
             node: "12D3KooW".to_owned(),
             id: NodeId([1; 32]),
-            version: "1".to_owned(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
             network: "main".to_owned(),
         };
         let rate_limit = RateLimited::new(Arc::new(AcceptAll), Clock::new(), 1);

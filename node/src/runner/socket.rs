@@ -1,16 +1,14 @@
 //! The private socket through which a process reaches the node, and the rights of hosted ones.
 
-use std::{
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use opus_apps::{AppRef, ContentKind};
 use opus_ipc::{
     message::{
-        Code, ContentServing, Fault, Role, outbound::OUTBOUND_FEATURE, state::CALL_BYTES_MAX,
+        Code, ContentServing, Fault, Role, TunnelParams, route::OUTBOUND_FEATURE,
+        state::CALL_BYTES_MAX,
     },
-    serve::{About, Budget, Config, Conn, Extended, Peer, Request, Server, Service},
+    serve::{About, Budget, Config, Conn, Peer, Request, Server, Service},
 };
 use opus_runtime::service::NodeService;
 use tokio::{net::UnixListener, time::sleep};
@@ -89,23 +87,33 @@ struct HostedRights {
 }
 
 impl Service for HostedRights {
-    fn call(&self, _: &Arc<Conn>, request: Request) {
-        request.refuse(denied());
-    }
-
-    fn call_extended(&self, conn: &Arc<Conn>, request: Extended) {
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the node serves all other requests"
+    )]
+    fn call(&self, conn: &Arc<Conn>, request: Request) {
         let (own, app) = (&self.tenant.app, request.app().unwrap_or_default());
-        if !is_permitted(&own.app, request.name(), app) {
+        if !is_permitted(&own.app, request.method().name(), app) {
             return request.refuse(denied());
         }
-        if let Extended::TunnelOpenHttps(params, host, reply) = request {
-            return self.outbound.open(&host, params.port, reply);
-        }
+        let request = match request {
+            Request::TunnelOpen(
+                TunnelParams {
+                    https: Some(host),
+                    port,
+                    ..
+                },
+                reply,
+            ) => {
+                return self.outbound.open(&host, port, reply);
+            }
+            request => request,
+        };
 
         let mut conn = Conn::clone(conn);
         conn.peer.role = Role::Component;
         conn.peer.scope = Some(own.app.clone());
-        if let Extended::ContentReport(totals, _) = &request {
+        if let Request::ContentReport(totals, _) = &request {
             let components = self.tenant.runner.components();
             components.reported(own.overlay, Duration::ZERO);
             self.tenant.work.send_replace(Some(WorkSample {
@@ -116,17 +124,16 @@ impl Service for HostedRights {
         }
         // A release of another kind is for the next process.
         if self.tenant.kind() != Some(self.kind)
-            && let Extended::ContentReport(totals, reply) = request
+            && let Request::ContentReport(totals, reply) = request
         {
             let manifest = totals.manifest;
             return reply.ok(&ContentServing { manifest });
         }
-        self.service.call_extended(&Arc::new(conn), request);
+        self.service.call(&Arc::new(conn), request);
     }
 
-    fn added_features(&self) -> &'static [&'static str] {
-        static ALL: OnceLock<Vec<&str>> = OnceLock::new();
-        ALL.get_or_init(|| [self.service.added_features(), &[OUTBOUND_FEATURE]].concat())
+    fn extra_features(&self) -> &'static [&'static str] {
+        &[OUTBOUND_FEATURE]
     }
 }
 

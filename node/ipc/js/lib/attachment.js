@@ -10,15 +10,6 @@ const { Inbox, MESSAGE_BYTES_MAX } = require("./inbox.js");
 const { Outbox } = require("./outbox.js");
 const { Kind, Wire } = require("./wire.js");
 
-// The feature that each option of `app.attach` needs.
-const FEATURES = {
-  name: "members",
-  last: "keep",
-  standby: "standby",
-  permit: "permit",
-  capacity: "routes",
-  url: "routes",
-};
 // Credit is granted in steps of at least this many frames, unless none is left.
 const CREDIT_STEP = 64;
 const DETACH_MS = 2000;
@@ -103,11 +94,6 @@ class Attachment {
     }
     if (this.#closing) throw this.#closed();
     if (this.#error) throw this.#error;
-    const { wire } = this.#connection;
-    if (id) wire.require("to", "`to`");
-    if (bytes.length > wire.welcome.limits.payload) {
-      wire.require("more", `a message of ${bytes.length} bytes`);
-    }
     this.#hasSent ||= !id;
     await this.#outbox.push(bytes, id);
   }
@@ -159,7 +145,6 @@ class Attachment {
   }
 
   async setReady(ready) {
-    this.#connection.wire.require("ports", "`setReady`");
     await this.#withSession((session) => session.call("app.report", { ready }));
     this.#isReady = ready;
   }
@@ -210,7 +195,7 @@ class Attachment {
     const connection = (this.#connection = new Connection(await Wire.open(this.#options.paths)));
     try {
       if (this.#error instanceof Closed) throw this.#error;
-      const { att, app, id } = await connection.call("app.attach", this.#request(connection.wire));
+      const { att, app, id } = await connection.call("app.attach", this.#request());
       if (!this.#session) this.#readSpec((await connection.call("app.show", { app })).spec);
       [this.app, this.#params.app, this.id] = [app, app, Buffer.from(id)];
       const resumedAt = this.#session && performance.now();
@@ -221,14 +206,8 @@ class Attachment {
     }
   }
 
-  #request(wire) {
+  #request() {
     const params = { ...this.#params };
-    for (const [option, feature] of Object.entries(FEATURES)) {
-      if (params[option]) wire.require(feature, `\`${option}\``);
-    }
-    if (params.ports?.some((port) => port.as)) {
-      wire.require("ports", "a client port other than the server's");
-    }
     if (this.#session && this.#outbox.isComplete && ["sink", "peer"].includes(params.as)) {
       // Where senders without a position resume.
       params.sent_unix_ms = Date.now();
@@ -279,7 +258,7 @@ class Attachment {
       for await (const _ of session.stream("lease.watch"));
       return;
     }
-    if (session.wire.has("gaps")) this.#inbox.expectConfirmations();
+    this.#inbox.expectConfirmations();
     let credit = Math.max(1, this.#inbox.room());
     const params = { att: session.att, flow: 0, credit };
     const { number, result } = session.connection.start("frames.recv", params, (item) => {

@@ -9,12 +9,12 @@ const { Interrupted, Refused } = require("./errors.js");
 const [BATCH_MAX, BATCH_BYTES_MAX] = [256, 512 << 10];
 // Sending pauses while this much is unacknowledged.
 const [KEPT_MAX, KEPT_BYTES_MAX] = [16_384, 16 << 20];
-// Pause between flushes. It is longer for older nodes, where a flush holds up later frames.
-const [FLUSH_MS, FLUSH_OLD_MS] = [20, 500];
+// Pause between flushes.
+const FLUSH_MS = 20;
 
 /**
- * Whether a send or flush failed because its attachment has ended. A released node that shuts down
- * denies both. If a permit has ended, attaching fails too.
+ * Whether a send or flush failed because its attachment has ended. If its permit has ended, both
+ * are denied, and attaching fails too.
  */
 function hasEnded(error, to) {
   // An unreachable recipient is `unavailable` too, but with a time to retry.
@@ -84,10 +84,10 @@ class Outbox {
   }
 
   async confirmAll(session) {
-    const pause = session.wire.has("keep") ? FLUSH_MS : FLUSH_OLD_MS;
     for (;;) {
       await session.until(() => this.#kept.length > 0);
-      await session.until(() => this.#kept[0].number <= this.#wanted || this.#fill() > 0.5, pause);
+      const isDue = () => this.#kept[0].number <= this.#wanted || this.#fill() > 0.5;
+      await session.until(isDue, FLUSH_MS);
       const count = this.#kept.length;
       await session.call("frames.flush").catch((error) => {
         throw hasEnded(error) ? new Interrupted(error.msg) : error;

@@ -7,7 +7,7 @@
 const { on, once } = require("node:events");
 const net = require("node:net");
 const { Refused } = require("./errors.js");
-const { HANDSHAKE_MS, Kind, block } = require("./wire.js");
+const { Kind, block } = require("./wire.js");
 
 const CHUNK_BYTES = 64 << 10;
 // Time for written bytes to leave when the program closes its node.
@@ -56,25 +56,6 @@ async function copyDown(wire, near) {
   await new Promise((...settle) => near.end(written(...settle)));
 }
 
-/** Connects to a replica's own address, for nodes without tunnels. */
-async function connectDirectly(wire, app, port) {
-  const { nodes } = await request(wire, "route.resolve", { app, n: 8 });
-  for (const address of nodes.flatMap(({ at }) => at)) {
-    const [, host, number] = address.match(/^\[?(.*?)\]?:(\d+)$/);
-    if (host.startsWith("udp:") || (port ?? Number(number)) !== Number(number)) continue;
-    const socket = net.connect(Number(number), host);
-    try {
-      await once(socket, "connect", { signal: AbortSignal.timeout(HANDSHAKE_MS) });
-      return socket;
-    } catch {
-      socket.destroy();
-    }
-  }
-  const where = port ? ` on port ${port}` : "";
-  const msg = `no replica of ${app} accepts connections${where}, and the node has no tunnels`;
-  throw new Refused({ code: "unavailable", msg, help: "update opus-node" });
-}
-
 /** Makes the only call of a connection, without reading beyond its reply. */
 async function request(wire, method, params) {
   wire.write(Kind.REQ, 1, method, params);
@@ -103,4 +84,4 @@ async function socketPair() {
   }
 }
 
-module.exports = { connectDirectly, openTunnel };
+module.exports = { openTunnel };

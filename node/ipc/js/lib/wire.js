@@ -5,6 +5,7 @@ const { once } = require("node:events");
 const net = require("node:net");
 const os = require("node:os");
 const path = require("node:path");
+const { version: VERSION } = require("../package.json");
 const { Interrupted, NodeGone, Refused } = require("./errors.js");
 const { Encoder } = require("./linked.js").loadCbor();
 
@@ -59,6 +60,12 @@ const widen = (it) => (Number.isSafeInteger(it) && Math.abs(it) >= 2 ** 31 ? Big
 const narrow = (it) =>
   typeof it === "bigint" && Number.isSafeInteger(Number(it)) ? Number(it) : it;
 
+/** Returns the major, minor and patch number as a text that sorts as they do. */
+function sortable(version) {
+  const numbers = version.match(/\d+/g) ?? [];
+  return numbers.slice(0, 3).map((number) => number.padStart(20, "0")).join(".");
+}
+
 /** A socket that carries frames of opus-ipc/1. */
 class Wire {
   constructor(socket, at) {
@@ -96,6 +103,7 @@ class Wire {
     clearTimeout(timer);
     if (frame?.[0] === Kind.HELLO) {
       this.welcome = frame[1];
+      this.#checkVersion();
       return this;
     }
     this.close();
@@ -103,14 +111,14 @@ class Wire {
     throw new NodeGone(`${this.path} does not answer as an Opus node`);
   }
 
-  has(feature) {
-    return this.welcome.features.includes(feature);
-  }
-
-  require(feature, purpose) {
-    if (this.has(feature)) return;
-    const msg = `${purpose} needs the feature \`${feature}\`, which the node at ${this.path} lacks`;
-    throw new Refused({ code: "unsupported", msg, help: "update opus-node" });
+  /** The oldest node that this client works with is the one that it was released with. */
+  #checkVersion() {
+    const { version } = this.welcome;
+    if (sortable(version) >= sortable(VERSION)) return;
+    this.close();
+    const msg = `the node runs version ${version}, and this program needs ${VERSION} or later`;
+    const help = "restart the node, after upgrading opus-node if necessary";
+    throw new Refused({ code: "version", msg, help });
   }
 
   write(...frame) {
@@ -156,4 +164,4 @@ function block(bytes) {
   return whole;
 }
 
-module.exports = { HANDSHAKE_MS, Kind, Wire, block, socketPaths };
+module.exports = { Kind, Wire, block, socketPaths };

@@ -1,23 +1,18 @@
-// The installed package against real nodes. Tests of features that the node lacks are skipped.
+// The installed package against real nodes.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import net from "node:net";
 import { buffer } from "node:stream/consumers";
 import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import { Closed, NodeGone, connect } from "opus-ipc";
 import { COMPLETE, Lab, TIMED, TIMEOUT_S, eventually } from "./lab.mjs";
 
 const lab = await new Lab().open();
-const { features } = await connect(lab.socket("a"));
-const isReleased = "NODE_IS_RELEASED" in process.env;
 
 /** Defines a test whose body gets a connection to each node. */
-function check(title, { needs, skip, patience = TIMEOUT_S }, body) {
-  const mayLack = isReleased || needs === process.env.NODE_LACKS;
-  skip ||= mayLack && needs && !features.includes(needs);
-  test(title, { skip: Boolean(skip), timeout: 2000 * TIMEOUT_S }, async (t) => {
+function check(title, { patience = TIMEOUT_S }, body) {
+  test(title, { timeout: 2000 * TIMEOUT_S }, async (t) => {
     await lab.start("b");
     const nodes = await Promise.all(["a", "b"].map((it) => connect(lab.socket(it), { patience })));
     t.after(() => Promise.allSettled(nodes.map((node) => node.close())));
@@ -59,9 +54,8 @@ async function service(node, prefix = "", options = {}) {
 
 /** Sends 600 numbered messages. Node `b` dies when 100 have arrived. */
 async function restartDuring(publisher, subscriber) {
-  const long = features.includes("more") ? 100_000 : 30_000;
   const sending = (async () => {
-    for (const n of range(600)) await publisher.send(`${n}`.padEnd(n % 10 ? 0 : long));
+    for (const n of range(600)) await publisher.send(`${n}`.padEnd(n % 10 ? 0 : 100_000));
     await publisher.flush();
   })();
   const frames = await take(subscriber, 100);
@@ -94,12 +88,6 @@ check("call reaches streams", {}, async (a) => {
   assert.fail("the stream ended");
 });
 
-check("an older node names the missing feature", { skip: !isReleased }, async (a, b) => {
-  const [publisher] = await feed(a, b);
-  await assert.rejects(publisher.send(noise(100_000)), { code: "unsupported", msg: /`more`/ });
-  await assert.rejects(a.subscribe(publisher.app, { last: 1 }), { msg: /`keep`/ });
-});
-
 check("closing the node ends a loop", {}, async (a) => {
   const subscriber = await a.subscribe(await lab.deploy("multicast"));
   await assert.rejects(subscriber.recv({ timeout: 0.01 }), { name: "TimeoutError" });
@@ -129,7 +117,7 @@ check("a loop follows the next source", {}, async (a, b) => {
   assert.deepEqual(texts(await take(subscriber, 2)), ["", "two"]);
 });
 
-check("long messages arrive whole", { needs: "more" }, async (a, b) => {
+check("long messages arrive whole", {}, async (a, b) => {
   const [publisher, subscriber] = await feed(a, b);
   const messages = [65536, 65537, 1 << 20, 1].map(noise);
   await Promise.all(messages.map((message) => publisher.send(message)));
@@ -137,13 +125,13 @@ check("long messages arrive whole", { needs: "more" }, async (a, b) => {
   await assert.rejects(publisher.send(noise((1 << 20) + 1)), { code: "too_large" });
 });
 
-check("a late subscriber gets the last message", { needs: "keep" }, async (a, b) => {
+check("a late subscriber gets the last message", {}, async (a, b) => {
   const publisher = await a.publish(await lab.deploy("multicast", COMPLETE));
   await Promise.all([publisher.send("41"), publisher.send("42"), publisher.close()]);
   assert.deepEqual(texts(await take(await b.subscribe(publisher.app, { last: 1 }), 1)), ["42"]);
 });
 
-check("a standby takes over", { needs: "standby" }, async (a, b) => {
+check("a standby takes over", {}, async (a, b) => {
   const [first, subscriber] = await feed(a, a);
   const standby = b.publish(first.app, { standby: true });
   await first.send("one");
@@ -155,7 +143,7 @@ check("a standby takes over", { needs: "standby" }, async (a, b) => {
   assert.deepEqual(texts(await take(subscriber, 2)), ["one", "two"]);
 });
 
-check("publishing needs the permit", { needs: "permit" }, async (_, b) => {
+check("publishing needs the permit", {}, async (_, b) => {
   const app = await lab.deploy("multicast", '[access]\nsend = "owner"\n');
   await assert.rejects(b.publish(app), { code: "denied" });
   const { peer_id: peer } = await b.call("node.status");
@@ -163,7 +151,7 @@ check("publishing needs the permit", { needs: "permit" }, async (_, b) => {
   await b.publish(app, { permit: await lab.run(line) });
 });
 
-check("members have names and get direct messages", { needs: "to" }, async (a, b) => {
+check("members have names and get direct messages", {}, async (a, b) => {
   const app = await lab.deploy("multi-sender", TIMED);
   const seats = Object.entries({ alice: a, bob: b, carol: b });
   const peers = await Promise.all(seats.map(([name, node]) => node.join(app, { name })));
@@ -184,7 +172,7 @@ check("dial reaches a replica", {}, async (a, b) => {
   assert.ok((await buffer(socket.end(sent))).equals(sent));
 });
 
-check("dialling a private service needs the permit", { needs: "private" }, async (a, b) => {
+check("dialling a private service needs the permit", {}, async (a, b) => {
   const app = await lab.deploy("service", '[access]\nserve = "owner"\nconnect = "owner"\n');
   const line = `--socket a.sock app permit ${app} --key owner.key`;
   const permit = async (node, role) =>
@@ -196,7 +184,7 @@ check("dialling a private service needs the permit", { needs: "private" }, async
   assert.equal(`${await buffer(socket.end("?"))}`, "?");
 });
 
-check("a replica states its capacity and URL", { needs: "routes" }, async (a, b) => {
+check("a replica states its capacity and URL", {}, async (a, b) => {
   const offer = { capacity: 1e10, url: "https://example.org" };
   const [{ app }] = await service(b, "", offer);
   const listed = async () => (await a.call("route.list", { app })).nodes[0];
@@ -204,13 +192,13 @@ check("a replica states its capacity and URL", { needs: "routes" }, async (a, b)
   assert.deepEqual({ capacity, url }, offer);
 });
 
-check("closing the node cuts its sockets quietly", { needs: "tunnel" }, async (a, b) => {
+check("closing the node cuts its sockets quietly", {}, async (a, b) => {
   const [replica, port] = await service(b);
   const socket = await a.dial(replica.app, port);
   await Promise.all([a.close(), new Promise((resolve) => socket.on("close", resolve))]);
 });
 
-check("a dead replica resets the socket, and returns", { needs: "tunnel" }, async (a, b) => {
+check("a dead replica resets the socket, and returns", {}, async (a, b) => {
   const [replica] = await service(b, "80:");
   for (const _ of range(2)) {
     const socket = await eventually(() => a.dial(replica.app, 80));
@@ -222,23 +210,21 @@ check("a dead replica resets the socket, and returns", { needs: "tunnel" }, asyn
 });
 
 check("a subscriber resumes without gap or duplicate", {}, async (a, b) => {
-  const patient = features.includes("keep") ? "[delivery]\npatience_ms = 30000\n" : "";
+  const patient = "[delivery]\npatience_ms = 30000\n";
   const frames = await restartDuring(...(await feed(a, b, COMPLETE + patient)));
   assert.deepEqual(texts(frames).map(Number), range(600));
   assert.ok(frames.every(({ gap }) => !gap));
 });
 
-check("a subscriber resumes before its first message", { needs: "keep" }, async (a, b) => {
+check("a subscriber resumes before its first message", {}, async (a, b) => {
   const [publisher, subscriber] = await feed(a, b);
-  // A known defect: "returning receivers" in docs/operating/upgrades.md.
-  if ("NODE_IGNORES_DELAY" in process.env) await sleep(1500);
   await lab.kill("b");
   await publisher.send("meanwhile");
   await lab.start("b");
   assert.deepEqual(texts(await take(subscriber, 1)), ["meanwhile"]);
 });
 
-check("a publisher resends unacknowledged messages", { needs: "keep" }, async (a, b) => {
+check("a publisher resends unacknowledged messages", {}, async (a, b) => {
   const seen = [];
   for (const { data, duplicate } of await restartDuring(...(await feed(b, a)))) {
     if (Number(data) < seen.length) assert.ok(duplicate);

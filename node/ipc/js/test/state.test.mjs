@@ -10,17 +10,14 @@ import { decode, encode } from "cbor-x";
 import { Interrupted, connect } from "opus-ipc";
 import { Lab, TIMEOUT_S, eventually } from "./lab.mjs";
 
-const skip = "NODE_LACKS_STATE" in process.env;
 const lab = new Lab();
 await lab.open();
-if (!skip) {
-  await lab.run("--socket a.sock limit --hosting all");
-  await lab.run("--socket a.sock state create api --key owner.key");
-}
+await lab.run("--socket a.sock limit --hosting all");
+await lab.run("--socket a.sock state create api --key owner.key");
 
 /** Defines a test whose body gets a bucket of its own at node `a`, and that node. */
 function check(title, body) {
-  test(title, { skip, timeout: 2000 * TIMEOUT_S }, async (t) => {
+  test(title, { timeout: 2000 * TIMEOUT_S }, async (t) => {
     const node = await connect(lab.socket("a"));
     t.after(() => node.close());
     await body(node.state("api", { bucket: title }), node);
@@ -105,7 +102,7 @@ check("permits", async (store) => {
 });
 
 /** Starts a node that closes the connection at its first call, and refuses the others in turn. */
-async function mockNode(t, features, codes) {
+async function mockNode(t, version, codes) {
   const calls = [];
   const server = net.createServer((socket) => {
     const send = (frame) => {
@@ -115,7 +112,7 @@ async function mockNode(t, features, codes) {
     // The client waits for each answer, so a chunk is a frame.
     socket.on("data", (chunk) => {
       const [kind, number, ...call] = decode(chunk.subarray(4));
-      if (kind === 0) send([0, { features }]);
+      if (kind === 0) send([0, { version }]);
       else if (calls.push(call) === 1) socket.destroy();
       else send([3, number, { code: codes.shift(), msg: "mock", retry_ms: 0 }]);
     });
@@ -123,17 +120,17 @@ async function mockNode(t, features, codes) {
 
   const directory = fs.mkdtempSync(`${os.tmpdir()}/opus-`);
   await once(server.listen(`${directory}/s`), "listening");
-  const node = await connect(`${directory}/s`);
-  t.after(async () => {
-    await node.close();
+  t.after(() => {
     server.close();
     fs.rmSync(directory, { recursive: true });
   });
+  const node = await connect(`${directory}/s`);
+  t.after(() => node.close());
   return { calls, store: node.state("api") };
 }
 
 test("a commit is never repeated", async (t) => {
-  const { calls, store } = await mockNode(t, ["state"], ["deadline", "unavailable"]);
+  const { calls, store } = await mockNode(t, "10.0.0-rc.1", ["deadline", "unavailable"]);
 
   await assert.rejects(store.add("n"), Interrupted);
   await assert.rejects(store.add("n"), { code: "deadline" });
@@ -143,7 +140,11 @@ test("a commit is never repeated", async (t) => {
   assert.deepEqual(calls, Array(3).fill(["state.commit", params]));
 });
 
-test("an older node is unsupported", async (t) => {
-  const { store } = await mockNode(t, [], []);
-  await assert.rejects(store.show(), { code: "unsupported" });
+test("an older node is refused", async (t) => {
+  const message = /version 0\.4\.99.*restart the node/;
+  await assert.rejects(mockNode(t, "0.4.99", []), { code: "version", message });
+});
+
+test("a later node is accepted", async (t) => {
+  await mockNode(t, "0.100.0", []);
 });

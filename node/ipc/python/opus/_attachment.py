@@ -19,15 +19,6 @@ from ._types import Closed, Error, Frame, Interrupted, Member, NodeGone, Refused
 T = TypeVar("T")
 Self = TypeVar("Self", bound="Attachment")
 
-# The feature that each option of `app.attach` needs.
-FEATURES = {
-    "name": "members",
-    "last": "keep",
-    "standby": "standby",
-    "permit": "permit",
-    "capacity": "routes",
-    "url": "routes",
-}
 # Refusals that a restarted node gives until it has caught up.
 TRANSIENT = ("not_found", "unavailable", "busy")
 # Time to flush when a block is left by an exception.
@@ -91,10 +82,6 @@ class Attachment:
         connection = Connection(await Wire.open(self._paths))
         try:
             params = dict(self._params)
-            for option in FEATURES.keys() & params.keys():
-                connection.wire.require(FEATURES[option], f"`{option}`")
-            if any("as" in port for port in params.get("ports", ())):
-                connection.wire.require("ports", "a client port other than the server's")
             if positions := self._inbox.rewind():
                 params.update(last=None, positions=positions)
                 params["resume"] = positions[-1] if params["as"] == "sink" else None
@@ -295,21 +282,12 @@ class Sender(Attachment):
         if self._closing:
             raise Closed(f"the attachment to {self.app} is closed")
         self._check()
-        if to:
-            self._wire.require("to", "`to`")
-        if len(data) > self._wire.welcome["limits"]["payload"]:
-            self._wire.require("more", f"a message of {len(data)} bytes")
         self._has_sent |= to is None
         await self._outbox.push(data, to)
 
     async def flush(self) -> None:
         """Waits until all receivers of a complete application have the messages sent so far."""
         await self._flush()
-
-    async def _attach(self) -> Session:
-        session = await super()._attach()
-        self._wire = session.connection.wire
-        return session
 
 
 class Receiver(Attachment):
@@ -363,8 +341,7 @@ class Receiver(Attachment):
             self._inbox.report_unconfirmed()
             self._changed.notify()
 
-        if session.connection.wire.has("gaps"):
-            self._inbox.expect_confirmations()
+        self._inbox.expect_confirmations()
         params = {"att": session.att, "flow": 0, "credit": credit}
         number, end = session.connection.start("frames.recv", params, on_item)
         self._grant = grant
@@ -415,7 +392,6 @@ class Replica(Attachment):
             self._check()
 
     async def _report(self, session: Session, ready: bool) -> None:
-        session.connection.wire.require("ports", "`set_ready`")
         await session.call("app.report", ready=ready)
 
     async def _listen(self, session: Session) -> None:

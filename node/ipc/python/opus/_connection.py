@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import sys
 import time
 from collections import deque
@@ -15,6 +16,8 @@ from ._types import Closed, Interrupted, NodeGone, Refused
 
 T = TypeVar("T")
 
+# The oldest node that this client works with is the one that it was released with.
+VERSION = "0.5.0"
 HELLO, REQ, RES, ERR, ITEM, END, CREDIT, CANCEL = range(8)
 FRAME_BYTES_MAX = 1 << 20
 HANDSHAKE_S = 10
@@ -40,6 +43,11 @@ def socket_paths(given: str | os.PathLike[str] | None, network: str | None) -> l
 
 def refusal(fault: dict[str, Any]) -> Refused:
     return Refused(fault["code"], fault.get("msg", ""), fault.get("help"), fault.get("retry_ms"))
+
+
+def _numbers(version: str) -> list[int]:
+    """Returns the major, minor and patch number."""
+    return [int(part) for part in re.findall("[0-9]+", version)[:3]]
 
 
 async def patiently(patience: float, attempt: Callable[[], Awaitable[T]]) -> T:
@@ -133,13 +141,11 @@ class Wire:
             raise refusal(frame[2])
         self.welcome = frame[1]
 
-    def has(self, feature: str) -> bool:
-        return feature in self.welcome["features"]
-
-    def require(self, feature: str, purpose: str) -> None:
-        if not self.has(feature):
-            msg = f"{purpose} needs the feature `{feature}`, which the node at {self.path} lacks"
-            raise Refused("unsupported", msg, "update opus-node")
+        version = self.welcome["version"]
+        if _numbers(version) < _numbers(VERSION):
+            msg = f"the node runs version {version}, and this program needs {VERSION} or later"
+            remedy = "restart the node, after upgrading opus-node if necessary"
+            raise Refused("version", msg, remedy)
 
     def write(self, *frame: Any) -> None:
         item = cbor2.dumps(frame)

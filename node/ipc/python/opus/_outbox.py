@@ -19,8 +19,8 @@ log = logging.getLogger("opus")
 BATCH_MAX, BATCH_BYTES_MAX = 256, 512 << 10
 # Sending pauses while this much is unacknowledged.
 KEPT_MAX, KEPT_BYTES_MAX = 16_384, 16 << 20
-# Pause between flushes. It is longer for older nodes, where a flush holds up later frames.
-FLUSH_S, FLUSH_OLD_S = 0.02, 0.5
+# Pause between flushes.
+FLUSH_S = 0.02
 
 
 @dataclass(eq=False)
@@ -53,7 +53,7 @@ class _Message:
 def _has_ended(error: Refused, to: bytes | None) -> bool:
     """Whether a send or flush failed because its attachment has ended.
 
-    A released node that shuts down denies both. If a permit has ended, attaching fails too.
+    If its permit has ended, both are denied, and attaching fails too.
     """
     if to:
         # An unreachable recipient is `unavailable` too, but with a time to retry.
@@ -123,11 +123,10 @@ class Outbox:
             self._changed.notify()
 
     async def confirm_all(self, session: Session) -> None:
-        pause = FLUSH_S if session.connection.wire.has("keep") else FLUSH_OLD_S
         while True:
             await self._changed.until(lambda: self._kept)
             await self._changed.until(
-                lambda: self._kept[0].number <= self._wanted or self._fill() > 0.5, pause
+                lambda: self._kept[0].number <= self._wanted or self._fill() > 0.5, FLUSH_S
             )
             count = len(self._kept)
             try:

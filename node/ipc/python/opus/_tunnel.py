@@ -14,7 +14,6 @@ import struct
 from typing import Any
 
 from ._connection import ERR, HANDSHAKE_S, REQ, RES, Wire, refusal
-from ._types import Refused
 
 BLOCK_BYTES = 256 << 10
 # Time for written bytes to leave when the program closes its node.
@@ -82,26 +81,6 @@ async def open_tunnel(wire: Wire, app: str, port: int | None, permit: bytes | st
     params = {"app": app, "port": port, "permit": permit}
     await _request(wire, "tunnel.open", {key: it for key, it in params.items() if it is not None})
     return Tunnel(wire)
-
-
-async def connect_directly(wire: Wire, app: str, port: int | None) -> socket.socket:
-    """Connects to a replica's own address, for nodes without tunnels."""
-    routes = await _request(wire, "route.resolve", {"app": app, "n": 8})
-    for address in (address for node in routes["nodes"] for address in node["at"]):
-        host, _, number = address.rpartition(":")
-        if host.startswith("udp:") or port not in (None, int(number)):
-            continue
-        sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET)
-        sock.setblocking(False)
-        with contextlib.suppress(OSError, asyncio.TimeoutError), contextlib.ExitStack() as cleanup:
-            cleanup.enter_context(sock)
-            to = host.strip("[]"), int(number)
-            await asyncio.wait_for(asyncio.get_running_loop().sock_connect(sock, to), HANDSHAKE_S)
-            cleanup.pop_all()
-            return sock
-    where = "" if port is None else f" on port {port}"
-    msg = f"no replica of {app} accepts connections{where}, and the node has no tunnels"
-    raise Refused("unavailable", msg, "update opus-node")
 
 
 async def _request(wire: Wire, method: str, params: dict[str, Any]) -> Any:

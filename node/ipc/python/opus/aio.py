@@ -16,7 +16,7 @@ from typing import Any, AsyncIterator, Awaitable, Coroutine, Generator, Generic,
 from ._attachment import Attachment, Peer, Publisher, Replica, Subscriber
 from ._connection import Connection, Stream, Wire, patiently, socket_paths
 from ._state import Change, Committed, Entry, Store
-from ._tunnel import Tunnel, connect_directly, open_tunnel
+from ._tunnel import Tunnel, open_tunnel
 from ._types import Closed, Error, Frame, Interrupted, Member, NodeGone, Refused
 
 __all__ = [
@@ -163,10 +163,6 @@ class Node:
             wire = await Wire.open(self._paths)
             tunnel = None
             try:
-                if permit is not None and not wire.has("private"):
-                    raise Refused("unsupported", "the node is too old for private services")
-                if not wire.has("tunnel"):
-                    return await connect_directly(wire, app, port)
                 tunnel = await open_tunnel(wire, app, port, permit)
             finally:
                 if not tunnel:
@@ -185,7 +181,6 @@ class Node:
         async def call(method: str, params: dict[str, Any]) -> Any:
             if self._connection.lost:
                 await self._until_closed(patiently(self._patience, self._reconnect))
-            self._connection.wire.require("state", "a store")
             return await self._connection.call(method, params)
 
         return Store(call, app, bucket, permit)

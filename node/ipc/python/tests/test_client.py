@@ -1,4 +1,4 @@
-"""The installed package against real nodes. Tests of features that the node lacks are skipped."""
+"""The installed package against real nodes."""
 
 import asyncio
 import contextlib
@@ -46,12 +46,6 @@ class Case(unittest.TestCase):
         self.addCleanup(node.__exit__, "without waiting")
         return node
 
-    def needs(self, feature):
-        if feature not in self.a.features:
-            if feature != os.environ.get("NODE_LACKS"):
-                self.assertIn("NODE_IS_RELEASED", os.environ, f"the node lacks {feature}")
-            self.skipTest(f"the node lacks {feature}")
-
     def refusal(self, action, *args, **options):
         with self.assertRaises(opus.Refused) as caught:
             action(*args, **options)
@@ -90,18 +84,6 @@ class Basics(Case):
         att = self.a.call("app.attach", app=lab.deploy("multicast"), as_="source")["att"]
         with self.a.call("membership.watch", att=att, credit=1) as items:
             self.assertTrue(any("synced" in item for item in items))
-
-    def test_older_node_names_the_missing_feature(self):
-        if "more" in self.a.features:
-            self.skipTest("the node has all features")
-        publisher, _ = self.feed(self.a, self.b)
-        for feature, refused in {
-            "`more`": self.refusal(publisher.send, bytes(100_000)),
-            "`keep`": self.refusal(self.a.subscribe, publisher.app, last=1),
-            "`standby`": self.refusal(self.b.publish, publisher.app, standby=True),
-        }.items():
-            self.assertEqual(refused.code, "unsupported")
-            self.assertIn(feature, refused.msg)
 
     def test_closing_the_node_ends_a_loop_in_another_thread(self):
         subscriber = self.a.subscribe(lab.deploy("multicast"))
@@ -144,7 +126,6 @@ class Feeds(Case):
         self.assertEqual([frame.data for frame in frames.result(TIMEOUT_S)], [b"bye"])
 
     def test_long_messages_arrive_whole(self):
-        self.needs("more")
         publisher, subscriber = self.feed(self.a, self.b)
         messages = [random.Random(n).randbytes(n) for n in (65536, 65537, 1 << 20, 1)]
         for message in messages:
@@ -153,7 +134,6 @@ class Feeds(Case):
         self.assertEqual(self.refusal(publisher.send, bytes((1 << 20) + 1)).code, "too_large")
 
     def test_late_subscriber_gets_the_last_message(self):
-        self.needs("keep")
         app = lab.deploy("multicast", COMPLETE)
         with self.a.publish(app) as publisher:
             publisher.send(b"41")
@@ -162,7 +142,6 @@ class Feeds(Case):
             self.assertEqual(data(node.subscribe(app, last=1), 1), [b"42"])
 
     def test_kept_messages_of_several_publishers_have_no_gaps(self):
-        self.needs("keep")
         app = lab.deploy("multicast", COMPLETE)
         for word in b"a", b"b", b"c":
             with self.a.publish(app) as publisher:
@@ -173,7 +152,6 @@ class Feeds(Case):
         self.assertFalse(any(it.gap for it in frames))
 
     def test_standby_takes_over(self):
-        self.needs("standby")
         first, subscriber = self.feed(self.a, self.a)
         self.assertEqual(self.refusal(self.a.publish, first.app).code, "busy")
         standby = self.pool.submit(self.b.publish, first.app, standby=True)
@@ -187,7 +165,6 @@ class Feeds(Case):
             self.assertEqual(data(subscriber, 2), [b"one", b"two"])
 
     def test_publishing_needs_the_permit(self):
-        self.needs("permit")
         app = lab.deploy("multicast", '[access]\nsend = "owner"\n')
         self.assertEqual(self.refusal(self.b.publish, app).code, "denied")
         peer = self.b.call("node.status")["peer_id"]
@@ -197,7 +174,6 @@ class Feeds(Case):
 
 class Groups(Case):
     def test_members_have_names_and_get_direct_messages(self):
-        self.needs("to")
         app = lab.deploy("multi-sender", TIMED)
         seats = (self.a, "alice"), (self.b, "bob"), (self.b, "carol")
         alice, bob, carol = peers = [node.join(app, name=name) for node, name in seats]
@@ -223,7 +199,6 @@ class Services(Case):
             self.assertTrue(replies.read() == sent)
 
     def test_dialling_a_private_service_needs_the_permit(self):
-        self.needs("private")
         app = lab.deploy("service", '[access]\nserve = "owner"\nconnect = "owner"\n')
 
         def permit(node, role):
@@ -236,14 +211,12 @@ class Services(Case):
                 self.a.dial(app, permit=permit(self.a, "connect")).close()
 
     def test_replica_states_its_capacity_and_url(self):
-        self.needs("routes")
         offer = {"capacity": 10**10, "url": "https://example.org"}
         replica, _ = self.service(self.b, **offer)
         [listed] = eventually(lambda: self.a.call("route.list", app=replica.app)["nodes"])
         self.assertEqual({key: listed[key] for key in offer}, offer)
 
     def test_dead_replica_resets_the_socket_and_returns(self):
-        self.needs("tunnel")
         replica, _ = self.service(self.b, prefix="80:")
         for _ in range(2):
             lab.start("b")
@@ -257,8 +230,7 @@ class Services(Case):
 class Restarts(Case):
     def restart_during(self, publisher, subscriber):
         """Sends 600 numbered messages. Node `b` dies when 100 have arrived."""
-        long = 100_000 if "more" in self.a.features else 30_000
-        messages = [b"%03d" % n + bytes(long if n % 10 == 0 else 0) for n in range(600)]
+        messages = [b"%03d" % n + bytes(100_000 if n % 10 == 0 else 0) for n in range(600)]
         sending = self.pool.submit(lambda: ([*map(publisher.send, messages)], publisher.flush()))
         frames = take(subscriber, 100)
         lab.kill("b")
@@ -275,7 +247,6 @@ class Restarts(Case):
         self.assertFalse(any(it.gap for it in frames))
 
     def test_subscriber_resumes_before_its_first_message(self):
-        self.needs("keep")
         publisher, subscriber = self.feed(self.a, self.b)
         call = opus._connection.Connection.call
 
@@ -283,8 +254,6 @@ class Restarts(Case):
             await asyncio.sleep(0.3 if method == "app.attach" else 0)
             return await call(connection, method, params)
 
-        if "NODE_IGNORES_DELAY" in os.environ:
-            time.sleep(1.5)  # A known defect: "returning receivers" in docs/operating/upgrades.md.
         with mock.patch.object(opus._connection.Connection, "call", slow_call):
             lab.kill("b")
             publisher.send(b"meanwhile")
@@ -292,7 +261,6 @@ class Restarts(Case):
             self.assertEqual(data(subscriber, 1), [b"meanwhile"])
 
     def test_publisher_resends_unacknowledged_messages(self):
-        self.needs("keep")
         frames = self.restart_during(*self.feed(self.b, self.a))
         seen = []
         for frame in frames:
@@ -303,7 +271,7 @@ class Restarts(Case):
         self.assertEqual(seen, list(range(600)))
 
     def patient(self):
-        return "[delivery]\npatience_ms = 30000\n" if "keep" in self.a.features else ""
+        return "[delivery]\npatience_ms = 30000\n"
 
     def test_node_that_stays_away_raises(self):
         node = self.connect("b", patience=0.3)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-import os
 import socket
 import tempfile
 import threading
@@ -32,9 +31,6 @@ class Stores(Case):
 
     @classmethod
     def setUpClass(cls) -> None:
-        if "NODE_LACKS_STATE" in os.environ:
-            raise unittest.SkipTest("released nodes have no stores")
-
         stack = contextlib.ExitStack()
         cls.addClassCleanup(stack.close)
         cls.lab = stack.enter_context(Lab())
@@ -119,9 +115,9 @@ class Stores(Case):
 class MockNode:
     """Records calls. It closes the connection at the first, and refuses the others in turn."""
 
-    def __init__(self, path: str, features: list[str], codes: list[str]) -> None:
+    def __init__(self, path: str, version: str, codes: list[str]) -> None:
         self.calls: list[Any] = []
-        self._features, self._codes = features, iter(codes)
+        self._version, self._codes = version, iter(codes)
         self.listener = socket.create_server(path, family=socket.AF_UNIX)
         threading.Thread(target=self._accept, daemon=True).start()
 
@@ -137,7 +133,7 @@ class MockNode:
 
     def _answer(self, frame: list[Any]) -> list[Any] | None:
         if frame[0] == 0:
-            return [0, {"features": self._features}]
+            return [0, {"version": self._version}]
         self.calls.append(frame[2:])
         if len(self.calls) == 1:
             return None
@@ -145,17 +141,17 @@ class MockNode:
 
 
 class Failures(Case):
-    def start(self, features: list[str], codes: list[str]) -> tuple[MockNode, opus.Store]:
+    def start(self, version: str, codes: list[str]) -> tuple[MockNode, opus.Store]:
         directory = tempfile.TemporaryDirectory()
         self.addCleanup(directory.cleanup)
-        mock = MockNode(f"{directory.name}/s", features, codes)
+        mock = MockNode(f"{directory.name}/s", version, codes)
         self.addCleanup(mock.listener.close)
         node = opus.connect(f"{directory.name}/s", patience=TIMEOUT_S)
         self.addCleanup(node.close)
         return mock, node.state("api")
 
     def test_commit_is_never_repeated(self) -> None:
-        mock, store = self.start(["state"], ["deadline", "unavailable"])
+        mock, store = self.start("10.0.0-rc.1", ["deadline", "unavailable"])
 
         self.assertRaises(opus.Interrupted, lambda: store.add("n"))
         self.assert_refused("deadline", lambda: store.add("n"))
@@ -164,5 +160,10 @@ class Failures(Case):
         params = {"app": "api", "if": [], "ops": [{"op": "add", "key": "n", "value": 1}]}
         self.assertEqual(mock.calls, [["state.commit", params]] * 3)
 
-    def test_older_node_is_unsupported(self) -> None:
-        self.assert_refused("unsupported", self.start([], [])[1].show)
+    def test_older_node_is_refused(self) -> None:
+        with self.assertRaisesRegex(opus.Refused, "version 0.4.99.*restart the node") as caught:
+            self.start("0.4.99", [])
+        self.assertEqual(caught.exception.code, "version")
+
+    def test_later_node_is_accepted(self) -> None:
+        self.start("0.100.0", [])

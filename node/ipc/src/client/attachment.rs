@@ -20,9 +20,8 @@ use super::{
 };
 use crate::{
     message::{
-        AppAttach, AppDetach, As, AttachParams, Attached, Code, Empty, FramesFlush, LeaseItem,
-        LeaseWatch, MemberEvent, MemberItem, MembersParams, MembershipWatch, ReportParams,
-        Reported,
+        AppAttach, AppDetach, AppReport, As, AttachParams, Attached, Code, Empty, FramesFlush,
+        LeaseItem, LeaseWatch, MemberEvent, MembershipWatch, Reported,
     },
     method::{Call, Watch},
 };
@@ -54,10 +53,8 @@ impl Client {
         self.attach_with(params.into()).await
     }
 
-    /// Like [`Client::attach`], with the options of later features. With `standby`, it returns when
-    /// the program becomes the source.
-    ///
-    /// Fails with `unsupported` if the node lacks the feature for an option.
+    /// Like [`Client::attach`], with all options. With `standby`, it returns when the program
+    /// becomes the source.
     pub async fn attach_with(&self, mut params: AttachParams) -> Result<Attachment, CallError> {
         let called = Instant::now();
         let link = self.link().await?;
@@ -92,18 +89,13 @@ impl Attachment {
 
     /// Waits until every joined sink has acknowledged all frames sent so far.
     pub async fn flush(&self) -> Result<(), CallError> {
-        let Empty {} = self.call(|att| FramesFlush { att, flow: None }).await?;
+        self.call(|att| FramesFlush { att, flow: None }).await?;
         Ok(())
-    }
-
-    /// Watches the members, without their names.
-    pub async fn members(&self) -> Result<Items<MemberItem>, CallError> {
-        self.watch(|att| MembershipWatch { att }).await
     }
 
     /// Watches the members, with their names and the number of sinks.
     pub async fn watch_members(&self) -> Result<Items<MemberEvent>, CallError> {
-        self.watch(MembersParams::new).await
+        self.watch(|att| MembershipWatch { att }).await
     }
 
     /// Watches the slots that the application has at the node.
@@ -116,7 +108,7 @@ impl Attachment {
         self.set_health(ready, None).await
     }
 
-    /// Like [`Self::set_ready`], with [`ReportParams::down`], which a reconnect resets.
+    /// Like [`Self::set_ready`], with [`AppReport::down`], which a reconnect resets.
     pub async fn set_health(
         &self,
         ready: bool,
@@ -124,10 +116,9 @@ impl Attachment {
     ) -> Result<Reported, CallError> {
         self.is_ready.store(ready, Ordering::Relaxed);
         let (link, att) = self.att().await?;
-        link.require("ports")?;
-        let params = ReportParams {
+        let params = AppReport {
             down,
-            ..ReportParams::ready(att, ready)
+            ..AppReport::ready(att, ready)
         };
         call_on(&link, &params, None).await
     }
@@ -154,7 +145,7 @@ impl Attachment {
         }
         *self.result() = attached;
         if !self.is_ready.load(Ordering::Relaxed) {
-            call_on(&link, &ReportParams::ready(at.1, false), None).await?;
+            call_on(&link, &AppReport::ready(at.1, false), None).await?;
         }
         Ok(at.clone())
     }
@@ -213,9 +204,6 @@ async fn attach_on(
     began: Instant,
     patience: Duration,
 ) -> Result<Attached, CallError> {
-    for feature in params.features() {
-        link.require(feature)?;
-    }
     let (pause_min, mut left) = (client.inner.config.pause, patience);
     let mut current = params.clone();
     loop {

@@ -143,16 +143,6 @@ impl Connection {
         }
     }
 
-    /// Fails unless the node has announced `feature`.
-    pub(super) fn require(&self, feature: &str) -> Result<(), Fault> {
-        if self.welcome.features.iter().any(|known| known == feature) {
-            return Ok(());
-        }
-        let version = &self.welcome.version;
-        let msg = format!("the node (version {version}) lacks the feature {feature:?}; upgrade it");
-        Err(Fault::new(Code::Unsupported, msg))
-    }
-
     /// Closes the connection and fails all pending calls.
     pub(super) fn close(&self, fault: Option<&Fault>) {
         let mut state = self.state();

@@ -8,8 +8,8 @@ use tokio::net::UnixStream;
 use super::{CallError, Client};
 use crate::{
     body::{Body, Raw},
-    message::{Code, FORWARD_FEATURE, Fault, TunnelEvent, TunnelForward, TunnelOpen, TunnelOpened},
-    method::AddedMethod,
+    message::{Code, Fault, TunnelEvent, TunnelForward, TunnelOpen, TunnelOpened},
+    method::Method,
     sys::{AsFd, BorrowedFd},
     tunnel::{BlockReader, Tunnel, descriptor},
 };
@@ -59,7 +59,6 @@ impl Client {
         client: Option<SocketAddr>,
         listener: Option<BorrowedFd<'_>>,
     ) -> Result<(TunnelOpened, UnixStream), CallError> {
-        self.link().await?.require(FORWARD_FEATURE)?;
         let params = Raw::of(&TunnelForward {
             app: target.app.clone(),
             port: target.port,
@@ -67,7 +66,7 @@ impl Client {
             client: client.map(|address| address.to_string()),
             listen: listener.is_some(),
         });
-        let (opened, tunnel) = self.take_over(AddedMethod::TunnelForward, params).await?;
+        let (opened, tunnel) = self.take_over(Method::TunnelForward, params).await?;
         let (control, _) = tunnel
             .into_raw()
             .map_err(|_| Fault::new(Code::Unsupported, "tunnel.forward needs a Unix socket"))?;

@@ -10,8 +10,7 @@ use super::{
     tracker::{Arrival, Counts, Tracker, Warning},
 };
 use crate::message::{
-    AppDetach, As, AttachParams, Code, Frame, FramesRecv, Value,
-    attach::{GAPS_FEATURE, POSITIONS_MAX},
+    AppDetach, As, AttachParams, Code, Frame, FramesRecv, Value, attach::POSITIONS_MAX,
 };
 
 /// Frames in flight from the node: 60 of 64 KiB and their headers fit a client's 4 MiB.
@@ -163,7 +162,7 @@ impl Receiver {
         };
         let attachment = self.client.retry_for(&self.params.app, attach).await?;
         self.att = attachment.attached().att;
-        if self.is_complete && self.flow == 0 && self.client.has_feature(GAPS_FEATURE) {
+        if self.is_complete && self.flow == 0 {
             self.tracker.on_return();
             self.confirm_by = Some(Instant::now() + CONFIRM_TIMEOUT);
         }

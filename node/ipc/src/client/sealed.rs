@@ -21,7 +21,7 @@ use opus_core::NodeId;
 
 use super::{Attachment, CallError, call_on, connection::Connection};
 use crate::{
-    message::{Code, Fault, Frame, SendParams, Sent},
+    message::{Code, Fault, Frame, FramesSend, Sent},
     seal::{Place, Seal},
 };
 
@@ -91,14 +91,13 @@ impl Sealing {
         &self,
         link: &Arc<Connection>,
         source: NodeId,
-        plain: &SendParams,
+        plain: &FramesSend,
     ) -> Result<Sent, CallError> {
-        link.require("seq")?;
         let next = self.sequence(plain.flow.unwrap_or(0), plain.to);
         let mut next = next.lock().await;
         for _ in 0..TRIES {
             let first = *next;
-            let sealed = SendParams {
+            let sealed = FramesSend {
                 data: self.seal_batch(source, first, plain),
                 seq: Some(first.seq),
                 ..plain.clone()
@@ -160,7 +159,7 @@ impl Sealing {
         Some(frame)
     }
 
-    fn seal_batch(&self, source: NodeId, first: Next, plain: &SendParams) -> Vec<Bytes> {
+    fn seal_batch(&self, source: NodeId, first: Next, plain: &FramesSend) -> Vec<Bytes> {
         let flow =
             plain.flow.unwrap_or(0) | bit(plain.more, MORE) | bit(plain.to.is_some(), DIRECT);
         let seal = |(payload, n): (&Bytes, u64)| {

@@ -11,7 +11,7 @@ use tokio::{
 
 use super::{Answer, Attachment, CallError, begin_on, call_on, connection::Connection};
 use crate::{
-    message::{Code, Fault, FramesSend, SendParams, Sent},
+    message::{Code, Fault, FramesSend, Sent},
     wire::{MESSAGE_MAX, PAYLOAD_MAX},
 };
 
@@ -46,13 +46,13 @@ impl SendOptions {
         }
     }
 
-    fn params(self, att: u64, data: Vec<Bytes>) -> SendParams {
-        SendParams {
+    fn params(self, att: u64, data: Vec<Bytes>) -> FramesSend {
+        FramesSend {
             flow: (self.flow != 0).then_some(self.flow),
             to: self.to,
             more: self.more,
             again: self.again,
-            ..FramesSend::of(att, data, self.last).into()
+            ..FramesSend::of(att, data, self.last)
         }
     }
 }
@@ -87,7 +87,7 @@ impl Attachment {
         params: impl FnOnce(u64) -> FramesSend,
     ) -> Result<Sent, CallError> {
         let (link, att) = self.att().await?;
-        let params = SendParams::from(params(att));
+        let params = params(att);
         let _turn = self.turn(params.flow.unwrap_or(0))?.read().await;
         self.send_once(&link, &params).await
     }
@@ -119,7 +119,6 @@ impl Attachment {
         let _turn = self.turn(options.flow)?.read().await;
         let (link, att) = self.att().await?;
         let params = options.params(att, data);
-        check_features(&link, &params)?;
         begin_on(&link, &params).await
     }
 
@@ -160,7 +159,7 @@ impl Attachment {
     async fn send_all(
         &self,
         link: &Arc<Connection>,
-        mut params: SendParams,
+        mut params: FramesSend,
         mut total: Option<Sent>,
     ) -> Result<Sent, CallError> {
         let config = &self.client.inner.config;
@@ -196,9 +195,8 @@ impl Attachment {
     async fn send_once(
         &self,
         link: &Arc<Connection>,
-        params: &SendParams,
+        params: &FramesSend,
     ) -> Result<Sent, CallError> {
-        check_features(link, params)?;
         match &self.sealing {
             Some(sealing) => sealing.send(link, self.id(), params).await,
             None => call_on(link, params, None).await,
@@ -209,15 +207,4 @@ impl Attachment {
         let turn = self.turns.get(usize::from(flow));
         turn.ok_or_else(|| Fault::new(Code::BadRequest, "flow is 0 to 15"))
     }
-}
-
-/// Fails if the node would ignore a parameter, and so deliver something else.
-fn check_features(link: &Connection, params: &SendParams) -> Result<(), Fault> {
-    if params.more {
-        link.require("more")?;
-    }
-    if params.to.is_some() {
-        link.require("to")?;
-    }
-    Ok(())
 }

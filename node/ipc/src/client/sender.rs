@@ -8,7 +8,7 @@
 
 mod window;
 
-use std::{fmt, mem, time::Duration};
+use std::{fmt, time::Duration};
 
 use bytes::Bytes;
 use futures::{
@@ -22,11 +22,11 @@ use self::window::KeptBatches;
 use super::{Batch, CallError, Client};
 use crate::{
     message::{
-        After, AppDetach, AttachParams, Attached, Code, Fault, FlushParams, Flushed, FramesFlush,
-        FramesSend, MembersParams, SendParams, Sent,
+        After, AppDetach, AttachParams, Attached, Code, Fault, Flushed, FramesFlush, FramesSend,
+        MembershipWatch, Sent,
         crowd::{BeginFile, FileLine},
     },
-    wire::{MESSAGE_MAX, PAYLOAD_MAX},
+    wire::MESSAGE_MAX,
 };
 
 /// Calls in flight: one that the node works on, and one that waits behind it.
@@ -34,9 +34,6 @@ const CALLS_MAX: usize = 2;
 
 /// Pause before a flush in mid-stream, which limits their rate.
 const FLUSH_PAUSE: Duration = Duration::from_millis(10);
-
-/// The same at a node without the feature `keep`, where a flush holds up later frames.
-const BLOCKING_FLUSH_PAUSE: Duration = Duration::from_millis(500);
 
 type Pending<T> = BoxFuture<'static, T>;
 
@@ -78,8 +75,6 @@ pub struct Sender {
     flush: Fuse<Pending<Result<(u64, Flushed), CallError>>>,
     /// Completes when the attachment has ended, so that an idle source notices it too.
     ended: Fuse<Pending<CallError>>,
-    /// Whether the node has denied a call since it last accepted frames.
-    was_denied: bool,
     /// When a group first refused frames since it last accepted some.
     busy_since: Option<Instant>,
     file: Option<SentFile>,
@@ -118,7 +113,6 @@ impl Sender {
             window: KeptBatches::default(),
             replies: FuturesOrdered::new(),
             flush: Fuse::terminated(),
-            was_denied: false,
             busy_since: None,
             file: None,
         })
@@ -126,10 +120,11 @@ impl Sender {
 
     /// Sends a message of up to 1 MiB. Returns once it is on its way.
     pub async fn publish(&mut self, message: Bytes) -> Result<(), CallError> {
-        let has_more = self.client.has_feature("more");
-        let bytes_max = if has_more { MESSAGE_MAX } else { PAYLOAD_MAX };
-        if message.len() > bytes_max {
-            let msg = format!("a message of {} bytes; at most {bytes_max}", message.len());
+        if message.len() > MESSAGE_MAX {
+            let msg = format!(
+                "a message of {} bytes; at most {MESSAGE_MAX}",
+                message.len()
+            );
             return Err(Fault::new(Code::TooLarge, msg).into());
         }
         let mut batches = Vec::new();
@@ -176,8 +171,7 @@ impl Sender {
             self.totals.frames += batch.messages();
             self.totals.bytes += batch.bytes as u64;
         }
-        self.begin(batch, is_repeated && self.client.has_feature("keep"))
-            .await
+        self.begin(batch, is_repeated).await
     }
 
     /// Declares the rest of the stream as a file of `bytes`, which receivers fetch from each other.
@@ -235,14 +229,11 @@ impl Sender {
     /// Errors: `error` itself if it is permanent; the node stays away; another source took over;
     /// a group does not admit the sender for as long.
     pub async fn reattach(&mut self, error: CallError) -> Result<(), CallError> {
-        // A released node that shuts down denies frames before it reports the attachment's end.
         let code = error.fault().map(|fault| fault.code);
-        let is_first_denial =
-            code == Some(Code::Denied) && !mem::replace(&mut self.was_denied, true);
         // A group is `busy` while it is full, and also while its root is out of reach.
         let stays_busy = code == Some(Code::Busy)
             && self.busy_since.get_or_insert_with(Instant::now).elapsed() >= self.client.patience();
-        if !(error.is_transient() || is_first_denial) || stays_busy {
+        if !error.is_transient() || stays_busy {
             return Err(error);
         }
         self.replies = FuturesOrdered::new();
@@ -273,7 +264,7 @@ impl Sender {
             while !self.has_room() {
                 self.progress().await?;
             }
-            self.begin(batch, self.client.has_feature("keep")).await?;
+            self.begin(batch, true).await?;
         }
         Ok(messages)
     }
@@ -376,8 +367,7 @@ impl Sender {
             self.declare(file).await?;
         }
 
-        let frames = FramesSend::of(self.attached.att, batch.frames, batch.last);
-        let mut params = SendParams::from(frames);
+        let mut params = FramesSend::of(self.attached.att, batch.frames, batch.last);
         params.flow = (self.flow != 0).then_some(self.flow);
         (params.more, params.again) = (batch.more, again);
         let answer = self.client.begin(&params).await?;
@@ -403,7 +393,6 @@ impl Sender {
     }
 
     fn on_reply(&mut self, sent: Sent) -> Result<(), CallError> {
-        self.was_denied = false;
         self.busy_since = None;
         let batch = self.window.accept(self.attached.id, sent.seq);
         let count = batch.frames as u64;
@@ -425,22 +414,12 @@ impl Sender {
 
     fn start_flush(&mut self) {
         let (accepted, is_final) = (self.window.accepted, self.window.is_accepted_to_the_end());
-        let pause = if self.client.has_feature("keep") {
-            FLUSH_PAUSE
-        } else {
-            BLOCKING_FLUSH_PAUSE
-        };
         let (client, att, flow) = (self.client.clone(), self.attached.att, Some(self.flow));
         let flush = async move {
             if !is_final {
-                sleep(pause).await;
+                sleep(FLUSH_PAUSE).await;
             }
-            match client.call(&FlushParams(FramesFlush { att, flow })).await {
-                Err(CallError::Fault(fault)) if fault.code == Code::Unsupported => {
-                    Ok((accepted, Flushed::default()))
-                }
-                done => done.map(|flushed| (accepted, flushed)),
-            }
+            Ok((accepted, client.call(&FramesFlush { att, flow }).await?))
         };
         self.flush = flush.boxed().fuse();
     }
@@ -458,7 +437,7 @@ impl fmt::Debug for Sender {
 /// The node ends the membership stream together with its attachment.
 fn wait_for_end(client: Client, att: u64) -> Fuse<Pending<CallError>> {
     let ended = async move {
-        let mut members = match client.watch(&MembersParams::new(att)).await {
+        let mut members = match client.watch(&MembershipWatch { att }).await {
             Ok(members) => members,
             Err(error) => return error,
         };

@@ -10,19 +10,19 @@ use crate::{
             StateValues, StateView,
         },
     },
-    method::AddedMethod,
+    method::Method,
 };
 
 impl Client {
     /// Reads keys of a store.
     pub async fn state_get(&self, params: &StateGet) -> Result<StateValues, CallError> {
         check_count(params.keys.len(), "keys")?;
-        self.call_added(AddedMethod::StateGet, params).await
+        self.call(params).await
     }
 
     /// Returns a page of the keys of a store.
     pub async fn state_list(&self, params: &StateList) -> Result<StateKeys, CallError> {
-        self.call_added(AddedMethod::StateList, params).await
+        self.call(params).await
     }
 
     /// Changes a store atomically. Only after the code `deadline` may a failed one take effect.
@@ -33,7 +33,7 @@ impl Client {
         check_count(params.conditions.len(), "conditions")?;
         check_count(params.ops.len(), "operations")?;
 
-        match self.call_added(AddedMethod::StateCommit, params).await {
+        match self.call(params).await {
             Err(lost @ CallError::Lost(_)) => {
                 let msg = format!("{lost}; the write may have taken effect");
                 let fault = Fault::new(Code::Deadline, msg);
@@ -45,32 +45,32 @@ impl Client {
 
     /// Returns the size and the hosts of a store.
     pub async fn state_show(&self, params: &StateShow) -> Result<StateView, CallError> {
-        self.call_added(AddedMethod::StateShow, params).await
+        self.call(params).await
     }
 
     /// Returns the secrets of a store. For its owner and its component.
     pub async fn state_secrets(&self, params: &StateShow) -> Result<StateSecrets, CallError> {
-        self.call_added(AddedMethod::StateSecrets, params).await
+        self.call_shared(Method::StateSecrets, params).await
     }
 
     /// Sets or deletes a secret. For the owner.
     pub async fn state_set_secret(&self, params: &StateSetSecret) -> Result<Empty, CallError> {
-        self.call_added(AddedMethod::StateSetSecret, params).await
+        self.call(params).await
     }
 
     /// Returns a page of an export. For the owner.
     pub async fn state_export(&self, params: &StateExport) -> Result<StatePage, CallError> {
-        self.call_added(AddedMethod::StateExport, params).await
+        self.call(params).await
     }
 
     /// Checks the hosts of a new spec, and may found its store. For the owner.
     pub async fn state_prepare(&self, params: &StatePrepare) -> Result<Empty, CallError> {
-        self.call_added(AddedMethod::StatePrepare, params).await
+        self.call(params).await
     }
 
     /// Adds entries to a store that this node has just founded. For the owner.
     pub async fn state_load(&self, params: &StateLoad) -> Result<Empty, CallError> {
-        self.call_added(AddedMethod::StateLoad, params).await
+        self.call(params).await
     }
 }
 

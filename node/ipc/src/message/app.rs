@@ -1,4 +1,4 @@
-//! `app.*` and `membership.watch`: applications and their members.
+//! `app.*`: applications, and attachments to them.
 
 pub use cbor4ii::core::Value;
 use opus_core::{Malformed, NodeId};
@@ -79,7 +79,7 @@ pub struct AppShow {
     pub app: String,
 }
 
-/// `app.attach`. [`AttachParams`](super::AttachParams) has the options of later features.
+/// `app.attach` with its common options. [`AttachParams`](super::AttachParams) has all of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppAttach {
     /// `name.owner`, or a local name.
@@ -101,13 +101,6 @@ pub struct AppAttach {
 /// `app.detach`
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppDetach {
-    /// From `app.attach`.
-    pub att: u64,
-}
-
-/// `membership.watch`: streams the current members, then `{synced: true}`, then changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MembershipWatch {
     /// From `app.attach`.
     pub att: u64,
 }
@@ -409,27 +402,6 @@ pub enum MemberState {
     Gone,
 }
 
-/// Item of `membership.watch`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "MemberMap", into = "MemberMap")]
-pub enum MemberItem {
-    /// A new or changed member.
-    Member {
-        /// Peer id.
-        node: String,
-        /// The node, as in `src` of frames.
-        id: NodeId,
-        /// Its role.
-        role: As,
-        /// Its state.
-        state: MemberState,
-        /// Age of this information, ms.
-        age_ms: u64,
-    },
-    /// All current members have been sent.
-    Synced,
-}
-
 bodies!(
     AppDeploy,
     AppUpdate,
@@ -440,11 +412,9 @@ bodies!(
     AppShow => show,
     AppAttach => attach,
     AppDetach,
-    MembershipWatch,
     Deployed,
     AppView,
     Attached,
-    MemberItem,
 );
 
 fn show(params: &AppShow) -> Result<(), Malformed> {
@@ -467,78 +437,4 @@ pub(super) fn appref(app: &str) -> Result<(), Malformed> {
         return Err(Malformed::Invalid("app is name or name.owner: a-z 0-9 - ."));
     }
     Ok(())
-}
-
-/// The two shapes of a [`MemberItem`] in one map.
-#[derive(Clone, Serialize, Deserialize)]
-struct MemberMap {
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    node: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    id: Option<NodeId>,
-    #[serde(default, skip_serializing_if = "Option::is_none", rename = "as")]
-    role: Option<As>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    state: Option<MemberState>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    age_ms: Option<u64>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    synced: Option<bool>,
-}
-
-impl From<MemberItem> for MemberMap {
-    fn from(item: MemberItem) -> Self {
-        let mut map = Self {
-            node: None,
-            id: None,
-            role: None,
-            state: None,
-            age_ms: None,
-            synced: None,
-        };
-        match item {
-            MemberItem::Member {
-                node,
-                id,
-                role,
-                state,
-                age_ms,
-            } => {
-                map.node = Some(node);
-                map.id = Some(id);
-                map.role = Some(role);
-                map.state = Some(state);
-                map.age_ms = Some(age_ms);
-            }
-            MemberItem::Synced => map.synced = Some(true),
-        }
-        map
-    }
-}
-
-impl TryFrom<MemberMap> for MemberItem {
-    type Error = &'static str;
-
-    fn try_from(map: MemberMap) -> Result<Self, Self::Error> {
-        match map {
-            MemberMap {
-                synced: Some(true), ..
-            } => Ok(Self::Synced),
-            MemberMap {
-                node: Some(node),
-                id: Some(id),
-                role: Some(role),
-                state: Some(state),
-                age_ms: Some(age_ms),
-                ..
-            } => Ok(Self::Member {
-                node,
-                id,
-                role,
-                state,
-                age_ms,
-            }),
-            _ => Err("neither a member nor synced"),
-        }
-    }
 }

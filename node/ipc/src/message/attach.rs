@@ -1,11 +1,11 @@
-//! `app.attach` with the parameters of all features.
+//! `app.attach` and `tunnel.permit`.
 
 use opus_core::{Malformed, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::{
     app::{AppAttach, As, PORTS_MAX, Port, Proto, Resume, appref},
-    shares::{SHARES_FEATURE, ServerHost},
+    shares::ServerHost,
     url::check_url,
 };
 use crate::body::{bodies, flag, list};
@@ -19,13 +19,7 @@ pub const PERMIT_MAX: usize = 1_024;
 /// Maximum number of resume positions: one for each sender of an application.
 pub const POSITIONS_MAX: usize = 64;
 
-/// The feature of [`AttachParams::notices`] and [`AttachParams::after`]. Other nodes ignore both.
-pub const GAPS_FEATURE: &str = "gaps";
-
-/// The feature of [`AttachParams::private`] and [`TunnelPermit`].
-pub const PRIVATE_FEATURE: &str = "private";
-
-/// `app.attach`: an [`AppAttach`] with the parameters of later features.
+/// `app.attach`: all options, of which [`AppAttach`] has the common ones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 #[expect(
@@ -57,7 +51,7 @@ pub struct AttachParams {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since_ms: Option<u64>,
     /// The system's time at which `since_ms` was right, so that the node can add the delay of the
-    /// request. [`crate::client::Client`] sets it. Released nodes ignore it.
+    /// request. [`crate::client::Client`] sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sent_unix_ms: Option<u64>,
     /// Feature `members`: the name that other members see, 1 to 64 bytes.
@@ -86,7 +80,7 @@ pub struct AttachParams {
     #[serde(deserialize_with = "flag")]
     pub notices: bool,
     /// In a complete application, a receiver's first frame has [`Frame::LOST`](super::Frame::LOST)
-    /// unless it begins its stream. This needs current nodes at both ends.
+    /// unless it begins its stream.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(deserialize_with = "flag")]
     pub whole: bool,
@@ -102,7 +96,7 @@ pub struct AttachParams {
     #[serde(deserialize_with = "flag")]
     pub proxy_protocol: bool,
     /// Feature `shares`: the node connects only for clients, so it neither tests nor publishes the
-    /// address of its router. Older nodes ignore it.
+    /// address of its router.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(deserialize_with = "flag")]
     pub quiet: bool,
@@ -151,26 +145,6 @@ impl AttachParams {
             private: false,
         }
     }
-
-    /// Returns the features without which a node would ignore one of the options.
-    pub fn features(&self) -> impl Iterator<Item = &'static str> {
-        let needs = [
-            ("members", self.name.is_some()),
-            ("keep", self.last.is_some()),
-            ("standby", self.standby),
-            ("ports", self.ports.iter().any(|port| port.public.is_some())),
-            ("permit", self.permit.is_some()),
-            (PRIVATE_FEATURE, self.private),
-            ("routes", self.capacity.is_some() || self.url.is_some()),
-            (
-                SHARES_FEATURE,
-                self.proxy_protocol || !self.hosts.is_empty(),
-            ),
-        ];
-        needs
-            .into_iter()
-            .filter_map(|(feature, is_used)| is_used.then_some(feature))
-    }
 }
 
 impl From<AppAttach> for AttachParams {
@@ -181,23 +155,6 @@ impl From<AppAttach> for AttachParams {
             ports: ports.map(ServedPort::from).collect(),
             resume: basic.resume,
             ..Self::new(basic.app, basic.role)
-        }
-    }
-}
-
-/// Drops the parameters of later features.
-impl From<AttachParams> for AppAttach {
-    fn from(params: AttachParams) -> Self {
-        let basic = |served: &ServedPort| Port {
-            proto: served.proto,
-            port: served.port,
-        };
-        Self {
-            app: params.app,
-            role: params.role,
-            lease: params.lease,
-            ports: (!params.ports.is_empty()).then(|| params.ports.iter().map(basic).collect()),
-            resume: params.resume,
         }
     }
 }

@@ -3,9 +3,6 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// The name of this feature.
-pub const CONTENT_FEATURE: &str = "content";
-
 /// `content.put`: stores pieces, for a spec that follows within a minute.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContentPut {

@@ -5,9 +5,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::body::bodies;
 
-/// The name of this feature.
-pub const CROWD_FEATURE: &str = "crowd";
-
 /// Parameters of `frames.begin_file`: the next frames, up to the end of the stream, are a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -8,9 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::{Fault, Proto, TunnelOpen, Via, route::tunnel};
 use crate::body::{bodies, flag};
 
-/// The feature that brings `tunnel.forward`.
-pub const FORWARD_FEATURE: &str = "forward";
-
 /// `tunnel.forward`. After the reply, one [socket is passed](crate::tunnel::descriptor), and the
 /// connection then carries a [`TunnelEvent`] in each block.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -35,7 +35,7 @@ pub struct FramesSend {
     /// 0 to 15; 0 when absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub flow: Option<u8>,
-    /// One member only (multi-sender, service).
+    /// Feature `to`: the only recipient. Such frames have their own sequence for each recipient.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<NodeId>,
     /// Accept only the payloads that fit, instead of waiting.
@@ -48,6 +48,12 @@ pub struct FramesSend {
     /// accepts nothing and returns the next number.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seq: Option<u64>,
+    /// Feature `more`: every payload is delivered with [`Frame::MORE`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub more: bool,
+    /// Feature `keep`: every payload is delivered with [`Frame::DUPLICATE`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub again: bool,
 }
 
 impl FramesSend {
@@ -61,69 +67,8 @@ impl FramesSend {
             now: None,
             last: last.then_some(true),
             seq: None,
-        }
-    }
-}
-
-/// `frames.send`: a [`FramesSend`] with the parameters of later features.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct SendParams {
-    /// From `app.attach`.
-    pub att: u64,
-    /// See [`FramesSend::data`].
-    #[serde(serialize_with = "write_payloads")]
-    pub data: Vec<Bytes>,
-    /// See [`FramesSend::flow`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub flow: Option<u8>,
-    /// Feature `to`: the only recipient. Such frames have their own sequence for each recipient.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub to: Option<NodeId>,
-    /// See [`FramesSend::now`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub now: Option<bool>,
-    /// See [`FramesSend::last`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub last: Option<bool>,
-    /// See [`FramesSend::seq`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub seq: Option<u64>,
-    /// Feature `more`: every payload is delivered with [`Frame::MORE`].
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub more: bool,
-    /// Feature `keep`: every payload is delivered with [`Frame::DUPLICATE`].
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub again: bool,
-}
-
-impl From<FramesSend> for SendParams {
-    fn from(basic: FramesSend) -> Self {
-        Self {
-            att: basic.att,
-            data: basic.data,
-            flow: basic.flow,
-            to: basic.to,
-            now: basic.now,
-            last: basic.last,
-            seq: basic.seq,
             more: false,
             again: false,
-        }
-    }
-}
-
-/// Drops the parameters of later features.
-impl From<SendParams> for FramesSend {
-    fn from(params: SendParams) -> Self {
-        Self {
-            att: params.att,
-            data: params.data,
-            flow: params.flow,
-            to: params.to,
-            now: params.now,
-            last: params.last,
-            seq: params.seq,
         }
     }
 }
@@ -154,7 +99,7 @@ pub struct FramesRecv {
 }
 
 /// `frames.flush`, feature `flush`: answered when every joined sink has acknowledged all frames
-/// sent so far (complete class), or was left behind. [`FlushParams`] tells which.
+/// sent so far (complete class), or was left behind. [`Flushed`] tells which.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FramesFlush {
     /// From `app.attach`.
@@ -163,11 +108,6 @@ pub struct FramesFlush {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flow: Option<u8>,
 }
-
-/// `frames.flush` with its whole result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct FlushParams(pub FramesFlush);
 
 /// Result of `frames.flush`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -213,25 +153,13 @@ impl Frame {
 
 bodies!(Sent, Flushed, FramesRecv => recv, FramesFlush => flush);
 
-impl Body for FlushParams {
-    fn read(item: &Bytes) -> Result<Self, Malformed> {
-        FramesFlush::read(item).map(Self)
-    }
-}
-
 impl Body for FramesSend {
-    fn read(item: &Bytes) -> Result<Self, Malformed> {
-        SendParams::read(item).map(Self::from)
-    }
-}
-
-impl Body for SendParams {
     fn read(item: &Bytes) -> Result<Self, Malformed> {
         any_width(item, Self::decode, Self::decode)
     }
 }
 
-impl SendParams {
+impl FramesSend {
     fn decode(item: &Bytes) -> Result<Self, Malformed> {
         let params: Params = borrowed(item)?;
         flow(params.flow)?;
@@ -330,7 +258,7 @@ fn write_payloads<S: Serializer>(data: &[Bytes], serializer: S) -> Result<S::Ok,
     list.end()
 }
 
-/// [`SendParams`] while its payloads still borrow from the frame.
+/// [`FramesSend`] while its payloads still borrow from the frame.
 #[derive(Deserialize)]
 struct Params<'a> {
     att: u64,

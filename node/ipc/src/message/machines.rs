@@ -6,9 +6,6 @@ use serde_bytes::ByteBuf;
 use super::Via;
 use crate::body::bodies;
 
-/// The name of this feature.
-pub const MACHINES_FEATURE: &str = "machines";
-
 /// `network.machines`: one page of the machines of a closed network.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -1,4 +1,4 @@
-//! `membership.watch` with the fields of the feature `members`.
+//! `membership.watch`: the programs that are attached to an application.
 
 use opus_core::NodeId;
 use serde::{Deserialize, Serialize};
@@ -6,19 +6,11 @@ use serde::{Deserialize, Serialize};
 use super::app::{As, MemberState};
 use crate::body::bodies;
 
-/// `membership.watch`, for a stream of [`MemberEvent`]s.
+/// `membership.watch`: streams the current members, then `{synced: true}`, then changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct MembersParams {
+pub struct MembershipWatch {
     /// From `app.attach`.
     pub att: u64,
-}
-
-impl MembersParams {
-    /// Returns the parameters for an attachment.
-    pub fn new(att: u64) -> Self {
-        Self { att }
-    }
 }
 
 /// A program that is attached to an application.
@@ -66,7 +58,7 @@ pub enum MemberEvent {
     },
 }
 
-bodies!(MembersParams, MemberEvent);
+bodies!(MembershipWatch, MemberEvent);
 
 /// The two shapes of a [`MemberEvent`] in one map.
 #[derive(Clone, Default, Serialize, Deserialize)]

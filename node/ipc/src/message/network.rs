@@ -4,9 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::body::bodies;
 
-/// The name of this feature.
-pub const NETWORK_FEATURE: &str = "network";
-
 /// `network.update`: applies the given fields in their order, and stores the result.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

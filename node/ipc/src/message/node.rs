@@ -111,7 +111,8 @@ pub struct Status {
     /// URL of the node's page; absent if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub page: Option<String>,
-    /// Totals and current rates. Absent in replies of older nodes, as are the following fields.
+    /// Totals and current rates. This and the following fields are optional because `opus-node
+    /// status` also reads a node that has not been restarted since an upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic: Option<Traffic>,
     /// The active limits.

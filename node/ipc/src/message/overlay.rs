@@ -97,9 +97,8 @@ pub struct OverlayLine {
     pub epoch: u64,
     /// Metrics of the whole overlay or of this node's subtree.
     pub sums: OverlaySums,
-    /// Whether frames carry their sender's signature. Absent in replies of older nodes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub signed: Option<bool>,
+    /// Whether frames carry their sender's signature.
+    pub signed: bool,
 }
 
 /// A child of this node in a tree.
@@ -136,13 +135,10 @@ pub struct Place {
     pub slack_ms: Option<f64>,
     /// Its children, sorted by id.
     pub children: Vec<ChildLine>,
-    /// The members that it takes as a parent only as a last resort. Absent in replies of older
-    /// nodes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub avoided: Option<Vec<AvoidedLine>>,
-    /// Forged frames that it has received and discarded. Absent in replies of older nodes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub forged: Option<u64>,
+    /// The members that it takes as a parent only as a last resort.
+    pub avoided: Vec<AvoidedLine>,
+    /// Forged frames that it has received and discarded.
+    pub forged: u64,
 }
 
 /// An avoided member.

@@ -4,9 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::body::bodies;
 
-/// The name of this feature.
-pub const REFRESH_FEATURE: &str = "refresh";
-
 /// Parameters of `app.refresh`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -4,9 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::body::bodies;
 
-/// The name of this feature.
-pub const RELAY_FEATURE: &str = "relay";
-
 /// Result of `node.relay`. A node that does not relay has maxima of 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -1,20 +1,17 @@
-//! Feature `routes`: `route.resolve` and `route.watch` with URLs and capacities, and `route.list`.
+//! `route.*`: the replicas of a service.
 
 use std::net::IpAddr;
 
 use opus_core::Malformed;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    app::appref,
-    route::{RouteResolve, RouteWatch, count},
-};
+use super::{app::appref, route::NODES_MAX};
 use crate::body::{bodies, maybe_num, num};
 
-/// `route.resolve` and `route.watch`, with the parameters of later features.
+/// `route.resolve` returns the replicas that should receive a request. `route.watch` streams that
+/// result whenever it changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct ResolveParams {
+pub struct RouteResolve {
     /// `name.owner`, or a local name.
     pub app: String,
     /// Maximum number of replicas, 1 to 8. Defaults to 3.
@@ -24,12 +21,12 @@ pub struct ResolveParams {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub near: Option<String>,
     /// Feature `routes`: the client's address. Replicas that share a prefix with it are preferred,
-    /// and those near a known node that does. Older nodes ignore it.
+    /// and those near a known node that does.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "ip_text")]
     pub client: Option<IpAddr>,
 }
 
-impl ResolveParams {
+impl RouteResolve {
     /// Returns parameters without any option.
     pub fn new(app: impl Into<String>) -> Self {
         Self {
@@ -41,21 +38,7 @@ impl ResolveParams {
     }
 }
 
-/// Drops the parameters of later features.
-impl From<ResolveParams> for RouteResolve {
-    fn from(ResolveParams { app, n, near, .. }: ResolveParams) -> Self {
-        Self { app, n, near }
-    }
-}
-
-/// Drops the parameters of later features.
-impl From<ResolveParams> for RouteWatch {
-    fn from(ResolveParams { app, n, near, .. }: ResolveParams) -> Self {
-        Self { app, n, near }
-    }
-}
-
-/// Result of `route.resolve`, and item of `route.watch`, with the fields of later features.
+/// Result of `route.resolve`, and item of `route.watch`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Resolved {
@@ -181,10 +164,12 @@ impl ListedReplica {
     }
 }
 
-bodies!(ResolveParams => resolve, RouteList => list, Resolved, ReplicaPage);
+bodies!(RouteResolve => resolve, RouteList => list, Resolved, ReplicaPage);
 
-fn resolve(params: &ResolveParams) -> Result<(), Malformed> {
-    count(params.n)?;
+fn resolve(params: &RouteResolve) -> Result<(), Malformed> {
+    if params.n.is_some_and(|n| !(1..=NODES_MAX).contains(&n)) {
+        return Err(Malformed::Invalid("n is from 1 to 8"));
+    }
     appref(&params.app)
 }
 

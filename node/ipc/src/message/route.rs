@@ -1,9 +1,12 @@
-//! `route.*`, `tunnel.open` and `app.report`: reaching the replicas of a service, and their load.
+//! `tunnel.open` and `app.report`: reaching the replicas of a service, and their load.
 
 use opus_core::Malformed;
 use serde::{Deserialize, Serialize};
 
-use super::app::{Proto, appref};
+use super::{
+    app::{Proto, appref},
+    attach::PERMIT_MAX,
+};
 use crate::body::{bodies, maybe_num, num};
 
 /// Maximum replicas per reply.
@@ -12,61 +15,15 @@ pub const NODES_MAX: u64 = 8;
 const PERIOD_MS: std::ops::RangeInclusive<u64> = 100..=60_000;
 /// Maximum buckets in a latency histogram.
 const STEPS_MAX: usize = 64;
+/// Maximum bytes of a DNS name, with its final dot.
+const HOST_BYTES_MAX: usize = 254;
 
-/// `route.resolve`: returns the replicas that should receive a request.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RouteResolve {
-    /// `name.owner`, or a local name.
-    pub app: String,
-    /// Maximum number of replicas, 1 to 8. Defaults to 3.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub n: Option<u64>,
-    /// Peer id of a node near the client. Defaults to this node.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub near: Option<String>,
-}
+/// The feature of [`TunnelParams::https`]. Only the socket of a hosted process has it.
+pub const OUTBOUND_FEATURE: &str = "outbound";
 
-/// `route.watch`: streams the result of `route.resolve` whenever it changes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RouteWatch {
-    /// See [`RouteResolve::app`].
-    pub app: String,
-    /// See [`RouteResolve::n`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub n: Option<u64>,
-    /// See [`RouteResolve::near`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub near: Option<String>,
-}
-
-/// One replica.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct RouteNode {
-    /// Peer id of its node.
-    pub node: String,
-    /// Its addresses: `IP:PORT` for TCP, `udp:IP:PORT` for UDP.
-    pub at: Vec<String>,
-    /// Fraction of clients that it should receive, 0 to 1.
-    #[serde(with = "num")]
-    pub weight: f64,
-    /// Human-readable reason.
-    pub why: String,
-}
-
-/// Result of `route.resolve`, and item of `route.watch`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Routes {
-    /// The replicas in the order to try, which is a weighted random order.
-    pub nodes: Vec<RouteNode>,
-    /// Time for which the result may be cached, ms.
-    pub valid_ms: u64,
-}
-
-/// `app.report`: a program's recent load, sent every 1 to 10 s.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct AppReport {
-    /// From `app.attach`.
-    pub att: u64,
+/// A program's recent load, reported every 1 to 10 s.
+#[derive(Clone, Debug, PartialEq)]
+pub struct WorkReport {
     /// Length of the reporting period, ms.
     pub period_ms: u64,
     /// Requests served in the period.
@@ -74,46 +31,43 @@ pub struct AppReport {
     /// Requests served on time.
     pub in_time: u64,
     /// Latency histogram with ascending, non-cumulative buckets.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hist: Option<Vec<Step>>,
     /// Utilisation, 0 to 1.
-    #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub load: Option<f64>,
 }
 
-/// `app.report`: an [`AppReport`], a change of readiness, or both.
+/// `app.report`: a program's work, a change of readiness, or both.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "ReportMap", into = "ReportMap")]
 #[non_exhaustive]
-pub struct ReportParams {
+pub struct AppReport {
     /// From `app.attach`.
     pub att: u64,
     /// Feature `ports`: whether the replica accepts new clients. It does until it reports false.
     pub ready: Option<bool>,
     /// The work of the last period. It may be absent only with `ready`.
-    pub work: Option<AppReport>,
+    pub work: Option<WorkReport>,
     /// Feature `shares`: the indices of the replica's ports that take no new clients.
     pub down: Option<Vec<usize>>,
 }
 
-impl ReportParams {
+impl AppReport {
+    /// Returns a report of work alone.
+    pub fn work(att: u64, work: WorkReport) -> Self {
+        Self {
+            att,
+            ready: None,
+            work: Some(work),
+            down: None,
+        }
+    }
+
     /// Returns a report of readiness alone.
     pub fn ready(att: u64, ready: bool) -> Self {
         Self {
             att,
             ready: Some(ready),
             work: None,
-            down: None,
-        }
-    }
-}
-
-impl From<AppReport> for ReportParams {
-    fn from(work: AppReport) -> Self {
-        Self {
-            att: work.att,
-            ready: None,
-            work: Some(work),
             down: None,
         }
     }
@@ -137,8 +91,7 @@ impl Reported {
     }
 }
 
-/// `tunnel.open`, feature `tunnel`: connects to a replica. After the reply, the connection carries
-/// [blocks](crate::tunnel).
+/// The port of a service to which a tunnel leads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TunnelOpen {
     /// `name.owner`, or a local name.
@@ -149,6 +102,39 @@ pub struct TunnelOpen {
     /// Defaults to TCP.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proto: Option<Proto>,
+}
+
+/// `tunnel.open`, feature `tunnel`: connects to a replica. After the reply, the connection carries
+/// [blocks](crate::tunnel).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TunnelParams {
+    /// See [`TunnelOpen::app`]. With `https`, the calling application.
+    pub app: String,
+    /// Feature `outbound`: the DNS name or IP address of an HTTPS server, in place of a replica.
+    /// The node speaks TLS to it, so the tunnel carries plain HTTP/1.1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub https: Option<String>,
+    /// See [`TunnelOpen::port`]. With `https`, it defaults to 443.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
+    /// See [`TunnelOpen::proto`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proto: Option<Proto>,
+    /// Feature `private`: the owner's permit for this node.
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "serde_bytes")]
+    pub permit: Option<Vec<u8>>,
+}
+
+impl TunnelParams {
+    /// Returns the port of the service.
+    pub fn target(&self) -> TunnelOpen {
+        TunnelOpen {
+            app: self.app.clone(),
+            port: self.port,
+            proto: self.proto,
+        }
+    }
 }
 
 /// Result of `tunnel.open`.
@@ -171,17 +157,14 @@ pub struct Step(
 );
 
 bodies!(
-    RouteResolve => resolve,
-    RouteWatch => watch,
-    Routes,
     AppReport => report,
-    ReportParams => report_params,
     TunnelOpen => tunnel,
+    TunnelParams => tunnel_params,
     Reported,
     TunnelOpened,
 );
 
-/// A [`ReportParams`] as one flat map.
+/// An [`AppReport`] as one flat map.
 #[derive(Clone, Serialize, Deserialize)]
 struct ReportMap {
     att: u64,
@@ -201,14 +184,14 @@ struct ReportMap {
     down: Option<Vec<usize>>,
 }
 
-impl From<ReportParams> for ReportMap {
+impl From<AppReport> for ReportMap {
     fn from(
-        ReportParams {
+        AppReport {
             att,
             ready,
             work,
             down,
-        }: ReportParams,
+        }: AppReport,
     ) -> Self {
         Self {
             att,
@@ -223,13 +206,12 @@ impl From<ReportParams> for ReportMap {
     }
 }
 
-impl TryFrom<ReportMap> for ReportParams {
+impl TryFrom<ReportMap> for AppReport {
     type Error = &'static str;
 
     fn try_from(map: ReportMap) -> Result<Self, Self::Error> {
         let work = match (map.period_ms, map.served, map.in_time) {
-            (Some(period_ms), Some(served), Some(in_time)) => Some(AppReport {
-                att: map.att,
+            (Some(period_ms), Some(served), Some(in_time)) => Some(WorkReport {
                 period_ms,
                 served,
                 in_time,
@@ -248,7 +230,7 @@ impl TryFrom<ReportMap> for ReportParams {
     }
 }
 
-fn report_params(params: &ReportParams) -> Result<(), Malformed> {
+fn report(params: &AppReport) -> Result<(), Malformed> {
     if params
         .down
         .as_ref()
@@ -256,7 +238,19 @@ fn report_params(params: &ReportParams) -> Result<(), Malformed> {
     {
         return Err(Malformed::Invalid("down has at most 16 ports"));
     }
-    params.work.as_ref().map_or(Ok(()), report)
+    params.work.as_ref().map_or(Ok(()), work)
+}
+
+fn tunnel_params(params: &TunnelParams) -> Result<(), Malformed> {
+    if let Some(host) = &params.https
+        && !(1..=HOST_BYTES_MAX).contains(&host.len())
+    {
+        return Err(Malformed::Invalid("https has 1 to 254 bytes"));
+    }
+    if params.permit.as_ref().map_or(0, Vec::len) > PERMIT_MAX {
+        return Err(Malformed::Invalid("permit has at most 1024 bytes"));
+    }
+    tunnel(&params.target())
 }
 
 pub(super) fn tunnel(params: &TunnelOpen) -> Result<(), Malformed> {
@@ -266,24 +260,7 @@ pub(super) fn tunnel(params: &TunnelOpen) -> Result<(), Malformed> {
     appref(&params.app)
 }
 
-fn resolve(params: &RouteResolve) -> Result<(), Malformed> {
-    count(params.n)?;
-    appref(&params.app)
-}
-
-fn watch(params: &RouteWatch) -> Result<(), Malformed> {
-    count(params.n)?;
-    appref(&params.app)
-}
-
-pub(super) fn count(n: Option<u64>) -> Result<(), Malformed> {
-    if n.is_some_and(|n| !(1..=NODES_MAX).contains(&n)) {
-        return Err(Malformed::Invalid("n is from 1 to 8"));
-    }
-    Ok(())
-}
-
-fn report(params: &AppReport) -> Result<(), Malformed> {
+fn work(params: &WorkReport) -> Result<(), Malformed> {
     if !PERIOD_MS.contains(&params.period_ms) {
         return Err(Malformed::Invalid("period_ms is from 100 to 60000"));
     }

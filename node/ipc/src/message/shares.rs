@@ -8,9 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::app::{PORTS_MAX, appref};
 use crate::body::bodies;
 
-/// The name of this feature.
-pub const SHARES_FEATURE: &str = "shares";
-
 /// Maximum size of the words of a [`ShareKeep`], each with a separator, bytes.
 pub const KEPT_BYTES_MAX: usize = 8_192;
 

@@ -8,9 +8,6 @@ use serde::{Deserialize, Serialize};
 use self::forms::bytes_or_text;
 use crate::body::{bodies, flag, list};
 
-/// The name of this feature.
-pub const STATE_FEATURE: &str = "state";
-
 /// Maximum bytes of a bucket's name.
 pub const BUCKET_BYTES_MAX: usize = 64;
 /// Maximum bytes of a key.

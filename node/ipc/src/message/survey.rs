@@ -5,9 +5,6 @@ use serde::{Deserialize, Serialize};
 use super::node::Via;
 use crate::body::{bodies, maybe_num, num};
 
-/// The name of this feature.
-pub const SURVEY_FEATURE: &str = "survey";
-
 /// Result of `overlay.tree`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct OverlayTree {

@@ -6,14 +6,14 @@ use bytes::Bytes;
 use opus_core::Malformed;
 use tokio::time::{Duration, Instant};
 
-use super::{Extended, Request, shared::SharedConnection, ticket::Opening};
+use super::{Request, shared::SharedConnection, ticket::Opening};
 use crate::{
     body::{Body, Raw},
     message::{
         Code, Fault, FromClient, FromNode, IpcSchema, Role,
         frame::{Named, common},
     },
-    method::{AddedMethod, SCHEMA, Shape},
+    method::{SCHEMA, Shape},
     wire::{Refusal, code_of},
 };
 
@@ -67,7 +67,10 @@ impl Dispatch {
     fn request(&self, call: u32, method: &Named, params: &Raw) -> Result<(), Fault> {
         let method = match method {
             Named::Known(method) => *method,
-            Named::Unknown(name) => return self.added(call, name, params),
+            Named::Unknown(name) => {
+                let fault = Fault::new(Code::Unsupported, format!("no method {name:?} here"));
+                return Err(fault.help("opus-node call ipc.schema"));
+            }
         };
         self.allowed(method.name(), method.role())?;
         let stream = (method.shape() == Shape::Stream).then_some(method);
@@ -77,28 +80,13 @@ impl Dispatch {
         }
         let opening = opening(params)?;
         let open = || self.shared.open(call, stream, opening);
-        if let Some(request) = Extended::read(method, &params.0, open).map_err(invalid)? {
-            self.serve_extended(request);
-        } else if let Some(request) = Request::read(method, &params.0, open).map_err(invalid)? {
+        if let Some(request) = Request::read(method, &params.0, open).map_err(invalid)? {
             self.serve(request);
         } else {
             IpcSchema::read(&params.0).map_err(invalid)?;
             let result = Raw::of(SCHEMA);
             self.shared.send_frame(&FromNode::Res { call, result });
         }
-        Ok(())
-    }
-
-    /// Starts a call of a method that a feature added.
-    fn added(&self, call: u32, name: &str, params: &Raw) -> Result<(), Fault> {
-        let Some(method) = AddedMethod::parse(name) else {
-            let fault = Fault::new(Code::Unsupported, format!("no method {name:?} here"));
-            return Err(fault.help("opus-node call ipc.schema"));
-        };
-        self.allowed(name, method.role())?;
-        let opening = opening(params)?;
-        let open = || self.shared.open(call, None, opening);
-        self.serve_extended(Extended::read_added(method, &params.0, open).map_err(invalid)?);
         Ok(())
     }
 
@@ -119,14 +107,6 @@ impl Dispatch {
     fn serve(&self, request: Request) {
         match self.in_scope(request.app()) {
             Ok(()) => self.shared.service.call(&self.shared.conn, request),
-            Err(fault) => request.refuse(fault),
-        }
-    }
-
-    fn serve_extended(&self, request: Extended) {
-        let SharedConnection { service, conn, .. } = &*self.shared;
-        match self.in_scope(request.app()) {
-            Ok(()) => service.call_extended(conn, request),
             Err(fault) => request.refuse(fault),
         }
     }

@@ -30,14 +30,6 @@ impl<T: Body> Reply<T> {
         }
     }
 
-    /// Returns the same call with another result type.
-    pub(super) fn cast<U>(self) -> Reply<U> {
-        Reply {
-            ticket: self.ticket,
-            body: PhantomData,
-        }
-    }
-
     pub(super) fn ticket(&self) -> &Ticket {
         &self.ticket.0
     }

@@ -281,7 +281,7 @@ impl Server {
             credit_max,
             ..
         } = self.inner.config;
-        let features = FEATURES.iter().chain(self.inner.service.added_features());
+        let features = FEATURES.iter().chain(self.inner.service.extra_features());
         Welcome {
             v: VERSION,
             node: node.clone(),

@@ -47,14 +47,6 @@ impl<T: Body> Sink<T> {
         }
     }
 
-    /// Returns the same stream with another item type.
-    pub(super) fn cast<U>(self) -> Sink<U> {
-        Sink {
-            ticket: self.ticket,
-            body: PhantomData,
-        }
-    }
-
     /// Waits until an item can be sent, and returns the available credit.
     pub async fn ready(&self) -> Result<usize, Over> {
         self.ticket.0.ready().await.ok_or(Over)

@@ -32,7 +32,7 @@ pub(crate) struct Desk {
     pub(crate) parked: Mutex<VecDeque<Reply<Empty>>>,
     /// `node.events`: kept open.
     pub(crate) events: Mutex<Vec<Sink<EventItem>>>,
-    pub(crate) attached: Mutex<Vec<AppAttach>>,
+    pub(crate) attached: Mutex<Vec<AttachParams>>,
     pub(crate) notices: Mutex<Vec<Notice>>,
     pub(crate) sent: AtomicU64,
     pub(crate) closed: AtomicU64,
@@ -160,7 +160,7 @@ pub(crate) fn about() -> About {
     About {
         node: "12D3KooWtest".to_owned(),
         id: NodeId([1; 32]),
-        version: "0.1.0".to_owned(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
         network: "main".to_owned(),
     }
 }

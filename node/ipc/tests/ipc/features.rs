@@ -1,4 +1,4 @@
-//! The additions for any program, between the real client and the real dispatcher.
+//! Long and direct messages, names and replicas, between the real client and the real dispatcher.
 
 use std::{
     collections::BTreeMap,
@@ -12,9 +12,8 @@ use opus_core::NodeId;
 use opus_ipc::{
     client::{Attachment, CallError, Client, Config, Dial, Dialling, Local, SendOptions, Sender},
     message::*,
-    method::ADDED_FEATURES,
     seal::SharedKey,
-    serve::{Conn, Extended, Peer, Request, Server, Service},
+    serve::{Conn, Peer, Request, Server, Service},
     wire::MESSAGE_MAX,
 };
 use serde_json::json;
@@ -44,7 +43,7 @@ fn id(att: u64) -> NodeId {
 
 impl Group {
     /// Accepts at most four direct frames per call, like a node whose recipient reads slowly.
-    fn take(&self, params: SendParams) -> Sent {
+    fn take(&self, params: FramesSend) -> Sent {
         let mut sequences = self.sequences.lock().unwrap();
         let last = sequences.entry((params.att, params.to)).or_insert(100);
         let seq = *last + 1;
@@ -77,23 +76,21 @@ impl Group {
 
 impl Service for Group {
     fn call(&self, _: &Arc<Conn>, request: Request) {
-        let Request::FramesRecv(params, sink) = request else {
-            return request.refuse(Fault::new(Code::Unsupported, "not in this group"));
-        };
-        let frames = self.frames.lock().unwrap().clone();
-        tokio::spawn(async move {
-            for (to, frame) in frames {
-                if to.is_none_or(|to| to == id(params.att)) && sink.send(&frame).await.is_err() {
-                    return;
-                }
-            }
-            sink.finish();
-        });
-    }
-
-    fn call_extended(&self, _: &Arc<Conn>, request: Extended) {
         match request {
-            Extended::AppAttach(params, reply) => {
+            Request::FramesRecv(params, sink) => {
+                let frames = self.frames.lock().unwrap().clone();
+                tokio::spawn(async move {
+                    for (to, frame) in frames {
+                        let is_recipient = to.is_none_or(|to| to == id(params.att));
+                        if is_recipient && sink.send(&frame).await.is_err() {
+                            return;
+                        }
+                    }
+                    sink.finish();
+                });
+            }
+            Request::FramesFlush(_, reply) => reply.ok(&Flushed::default()),
+            Request::AppAttach(params, reply) => {
                 let att = params.name.as_ref().unwrap().as_bytes()[0].into();
                 self.attaches.lock().unwrap().push(params);
                 reply.ok(&Attached {
@@ -104,24 +101,24 @@ impl Service for Group {
                     lease: Lease::edge(vec![1]),
                 });
             }
-            Extended::FramesSend(_, reply)
+            Request::FramesSend(_, reply)
                 if Some(Instant::now()) < *self.busy_until.lock().unwrap() =>
             {
                 let refuse = |()| reply.err(Fault::new(Code::Busy, "no root"));
                 tokio::spawn(sleep(Duration::from_secs(1)).map(refuse));
             }
-            Extended::FramesSend(params, reply) => reply.ok(&self.take(params)),
-            Extended::MembershipWatch(_, sink) => sink.finish(),
-            Extended::AppReport(params, reply) => {
+            Request::FramesSend(params, reply) => reply.ok(&self.take(params)),
+            Request::MembershipWatch(_, sink) => sink.finish(),
+            Request::AppReport(params, reply) => {
                 self.readiness.lock().unwrap().extend(params.ready);
                 reply.ok(&Reported::new(3));
             }
-            Extended::NameSet(NameSet { name, app }, reply) => reply.ok(&NameLine {
+            Request::NameSet(NameSet { name, app }, reply) => reply.ok(&NameLine {
                 name,
                 app,
                 retired: false,
             }),
-            Extended::RouteResolve(params, reply) => {
+            Request::RouteResolve(params, reply) => {
                 let at = params.client.iter().map(ToString::to_string).collect();
                 let mut replica = ListedReplica::new("a".to_owned(), at);
                 replica
@@ -130,7 +127,7 @@ impl Service for Group {
                 let replica = ResolvedReplica::new(replica, 1.0, String::new());
                 reply.ok(&Resolved::new(vec![replica], 1));
             }
-            Extended::RouteList(params, reply) => {
+            Request::RouteList(params, reply) => {
                 let node = params.after.unwrap_or_default() + "a";
                 let next = (node.len() < 3).then(|| node.clone());
                 reply.ok(&ReplicaPage::new(
@@ -140,10 +137,6 @@ impl Service for Group {
             }
             other => other.refuse(Fault::new(Code::NotFound, "not in this group")),
         }
-    }
-
-    fn added_features(&self) -> &'static [&'static str] {
-        &ADDED_FEATURES
     }
 }
 
@@ -346,20 +339,6 @@ async fn patience_runs_out_although_calls_are_cancelled() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn refuses_options_that_an_older_node_would_ignore() {
-    let client = connect(&server().1, Peer::admin()).await;
-    assert_eq!(
-        code(client.attach_with(player("ann")).await),
-        Code::Unsupported
-    );
-    assert_eq!(code(client.names().await), Code::Unsupported);
-    let plain = AttachParams::new("game", As::Source);
-    let source = client.attach_with(plain).await.unwrap();
-    let long = source.send_message(pattern(70_000), SendOptions::default());
-    assert_eq!(code(long.await), Code::Unsupported);
-}
-
-#[tokio::test(start_paused = true)]
 async fn only_admins_change_names() {
     let (_, server) = group();
     let admin = connect(&server, Peer::admin()).await;
@@ -390,6 +369,11 @@ async fn rejects_invalid_additions() {
         ("frames.send", both),
         ("app.report", json!({"att": 1})),
         ("tunnel.open", json!({"app": "game", "port": 0})),
+        ("tunnel.open", json!({"app": "game", "https": ""})),
+        (
+            "tunnel.open",
+            json!({"app": "game", "permit": {"hex": "00".repeat(1_025)}}),
+        ),
     ];
     bare.assert_refused(1, &invalid, Code::BadRequest).await;
     let foreign = [
@@ -397,7 +381,7 @@ async fn rejects_invalid_additions() {
         ("app.attach", json!({"app": "other", "as": "sink"})),
         ("name.list", json!({})),
     ];
-    bare.assert_refused(9, &foreign, Code::Denied).await;
+    bare.assert_refused(11, &foreign, Code::Denied).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -418,13 +402,11 @@ async fn only_a_replica_states_a_valid_capacity_and_url() {
         Code::BadRequest
     );
     attach(As::Replica, u64::MAX, url).await.unwrap();
-    let mut params = ResolveParams::new("game");
+    let mut params = RouteResolve::new("game");
     params.client = "2001:db8::1".parse().ok();
     let replica = client.call(&params).await.unwrap().nodes.remove(0);
     assert_eq!(replica.url.as_deref(), Some(url));
     assert_eq!(replica.at, ["2001:db8::1"]);
-    let basic = client.call(&RouteResolve::from(params)).await.unwrap();
-    assert_eq!(basic.nodes[0].node, "a");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,8 +1,6 @@
 //! Runs the Python example against the dispatcher, and checks the vectors from Python.
-//!
-//! The tests use cbor2 if it is installed, and `tests/python/fallback` otherwise.
 
-use std::{path::Path, process::Stdio, sync::atomic::Ordering};
+use std::{path::Path, sync::atomic::Ordering};
 
 use bytes::Bytes;
 use opus_ipc::{
@@ -16,15 +14,6 @@ use crate::desk::server;
 /// Runs `python3`, and returns its success and output.
 async fn python(script: &str, args: &[&str], socket: &Path) -> (bool, String) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let has = |package: &'static str| async move {
-        let mut probe = Command::new("python3");
-        probe
-            .args(["-c", package])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
-        probe.status().await.map(|status| status.success())
-    };
-    let installed = has("import cbor2").await.expect("this test needs python3");
     let mut command = Command::new("python3");
     command
         .arg(root.join(script))
@@ -33,9 +22,6 @@ async fn python(script: &str, args: &[&str], socket: &Path) -> (bool, String) {
     command
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .kill_on_drop(true);
-    if !installed {
-        command.env("PYTHONPATH", root.join("tests/python/fallback"));
-    }
     let output = command.output().await.unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     let said = text(output.stdout) + &text(output.stderr);
@@ -43,7 +29,7 @@ async fn python(script: &str, args: &[&str], socket: &Path) -> (bool, String) {
 }
 
 #[tokio::test]
-#[ignore = "needs python3"]
+#[ignore = "needs cbor2"]
 async fn the_python_example_sees_the_status_and_receives_frames() {
     let root = tempfile::tempdir().unwrap();
     let socket = root.path().join("n.sock");
@@ -69,7 +55,7 @@ async fn the_python_example_sees_the_status_and_receives_frames() {
 }
 
 #[tokio::test]
-#[ignore = "needs python3"]
+#[ignore = "needs cbor2"]
 async fn python_reads_and_writes_the_vectors_alike() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/vectors");
     let (ok, said) = python("tests/python/vectors.py", &[folder], Path::new("")).await;

@@ -14,7 +14,7 @@ use opus_ipc::{
         FromClient,
         state::{StateCommit, StateCommitted, StateGet, StateOp, StateSetSecret},
     },
-    serve::{Conn, Extended, Peer, Request, Server, Service},
+    serve::{Conn, Peer, Request, Server, Service},
 };
 use serde_json::{Value, json};
 use tokio::io::duplex;
@@ -32,11 +32,7 @@ struct Recorder {
 
 impl Service for Recorder {
     fn call(&self, _: &Arc<Conn>, request: Request) {
-        request.refuse(Fault::new(Code::Unsupported, "only commits"));
-    }
-
-    fn call_extended(&self, _: &Arc<Conn>, request: Extended) {
-        let Extended::StateCommit(commit, reply) = request else {
+        let Request::StateCommit(commit, reply) = request else {
             return request.refuse(Fault::new(Code::Unsupported, "only commits"));
         };
 

@@ -6,7 +6,7 @@ use bytes::BytesMut;
 use opus_ipc::{
     client::Client,
     message::*,
-    serve::{Budget, Config, Conn, Extended, Peer, Request, Roles, Server, Service},
+    serve::{Budget, Config, Conn, Peer, Request, Roles, Server, Service},
     tunnel::{BlockReader, BlockWriter, Tunnel},
 };
 use proptest::{collection::vec, prelude::*};
@@ -22,10 +22,8 @@ use crate::desk::{about, connect};
 struct Echo;
 
 impl Service for Echo {
-    fn call(&self, _: &Arc<Conn>, _: Request) {}
-
-    fn call_extended(&self, _: &Arc<Conn>, request: Extended) {
-        let Extended::TunnelOpen(TunnelOpen { app, port, .. }, reply) = request else {
+    fn call(&self, _: &Arc<Conn>, request: Request) {
+        let Request::TunnelOpen(TunnelParams { app, port, .. }, reply) = request else {
             return;
         };
         if !matches!(port, Some(7 | 9)) {
@@ -40,10 +38,6 @@ impl Service for Echo {
                 writer.shutdown().await.unwrap();
             }
         });
-    }
-
-    fn added_features(&self) -> &'static [&'static str] {
-        &["tunnel"]
     }
 }
 

@@ -6,9 +6,9 @@ use bytes::{Bytes, BytesMut};
 use opus_ipc::{
     Method, Raw, json,
     message::{FromClient, FromNode},
-    method::{AddedMethod, SCHEMA},
+    method::SCHEMA,
     serve::Peer,
-    vectors::{ADDED_TYPES, BodyTypes, DIRECTORY, FIRST_TYPES, Malformed, Vector, files},
+    vectors::{DIRECTORY, Malformed, TYPES, Vector, files},
     wire,
 };
 use serde_json::json;
@@ -17,9 +17,6 @@ use crate::{
     cddl::Schema,
     desk::{Bare, server, unhex},
 };
-
-/// Vectors with fields that only [`ADDED_TYPES`] can hold, although their method is older.
-const WITH_ADDED_FIELDS: usize = 14;
 
 /// The valid frames by the name of their file, without `.json`.
 fn vectors() -> BTreeMap<String, Vec<Vector>> {
@@ -77,38 +74,25 @@ fn committed_values_match_their_bytes() {
 
 #[test]
 fn message_types_reproduce_every_body() {
-    let mut with_added_fields = Vec::new();
     for (method, vectors) in vectors() {
-        let types = |all: &[BodyTypes]| all.iter().find(|it| it.method == method).copied();
-        let (first, added) = (types(FIRST_TYPES), types(ADDED_TYPES));
         for vector in vectors {
             let Some(body) = body(&vector) else {
                 continue;
             };
-            let again = |types: BodyTypes| match vector.from.as_str() {
+            let types = TYPES.iter().find(|types| types.method == method).unwrap();
+            let again = match vector.from.as_str() {
                 "client" => (types.params)(&body),
                 _ => (types.reply)(&body),
             };
-            let name = format!("{method}: {}", vector.name);
-            assert_eq!(
-                added.or(first).and_then(again),
-                Some(body.clone()),
-                "{name}"
-            );
-            if first.is_some_and(|types| again(types).as_ref() != Some(&body)) {
-                with_added_fields.push(name);
-            }
+            assert_eq!(again, Some(body), "{method}: {}", vector.name);
         }
     }
-    let count = with_added_fields.len();
-    assert_eq!(count, WITH_ADDED_FIELDS, "{with_added_fields:#?}");
 }
 
 #[test]
 fn every_method_has_three_vectors_or_more() {
     let vectors = vectors();
-    let added = AddedMethod::ALL.iter().map(|method| method.name());
-    for name in Method::ALL.iter().map(|method| method.name()).chain(added) {
+    for name in Method::ALL.iter().map(|method| method.name()) {
         let of = &vectors[name];
         assert!(of.len() >= 3, "{name}");
         assert!(of.iter().any(|vector| vector.from == "client"));

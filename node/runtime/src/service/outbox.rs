@@ -9,7 +9,7 @@ mod sender;
 use std::sync::Arc;
 
 use opus_ipc::{
-    message::{Code, Empty, Fault, Flushed, FramesFlush, SendParams, Sent, crowd::BeginFile},
+    message::{Code, Empty, Fault, Flushed, FramesFlush, FramesSend, Sent, crowd::BeginFile},
     serve::Reply,
 };
 use opus_site::Ending;
@@ -26,7 +26,7 @@ const OUTBOX_MAX: usize = 64;
 /// A call of a sending program.
 #[derive(Debug)]
 pub(super) enum Job {
-    Send(SendParams, Reply<Sent>),
+    Send(FramesSend, Reply<Sent>),
     Flush(FramesFlush, Reply<Flushed>),
     BeginFile(BeginFile, Reply<Empty>),
 }
@@ -44,7 +44,7 @@ pub(super) struct Outbox {
 /// An entry of a queue.
 #[derive(Debug)]
 enum OutboxStep {
-    Send(SendParams, Reply<Sent>),
+    Send(FramesSend, Reply<Sent>),
     BeginFile(BeginFile, Reply<Empty>),
     /// In the group's queue. The receiver yields the position in the other one.
     Flush(FramesFlush, Reply<Flushed>, oneshot::Receiver<FlushMarks>),

@@ -76,7 +76,7 @@ fn line(core: &Core, row: &AppRow<'_>, status: &Status) -> OverlayLine {
         root: opus_swarm::peer_id(&status.root).to_string(),
         knob: f64::from(status.alpha_milli) / 1e3,
         epoch: status.epoch.into(),
-        signed: Some(row.app.spec.is_signed()),
+        signed: row.app.spec.is_signed(),
         sums: sums(&status.sums, whole.then(|| listed(core, row))),
     }
 }
@@ -149,15 +149,14 @@ fn place(core: &Core, status: &Status) -> Place {
                 covered: covered.into(),
             })
             .collect(),
-        forged: Some(core.forged(status.overlay)),
-        avoided: Some(
-            core.overlay()
-                .starvation(status.overlay)
-                .avoided
-                .iter()
-                .map(avoided)
-                .collect(),
-        ),
+        forged: core.forged(status.overlay),
+        avoided: core
+            .overlay()
+            .starvation(status.overlay)
+            .avoided
+            .iter()
+            .map(avoided)
+            .collect(),
     }
 }
 

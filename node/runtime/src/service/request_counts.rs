@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use opus_core::OverlayId;
 use opus_http::metrics::Exposition;
-use opus_ipc::message::{AppReport, Step};
+use opus_ipc::message::{Step, WorkReport};
 
 use crate::page::metrics::APPS_MAX;
 
@@ -31,7 +31,7 @@ struct AppCounts {
 }
 
 impl RequestCounts {
-    pub(super) fn record(&mut self, app: OverlayId, report: &AppReport) {
+    pub(super) fn record(&mut self, app: OverlayId, report: &WorkReport) {
         if self.0.len() >= APPS_MAX && !self.0.contains_key(&app) {
             return;
         }
@@ -86,10 +86,9 @@ impl RequestCounts {
 mod tests {
     use super::*;
 
-    fn report(buckets: &[(f64, u64)]) -> AppReport {
+    fn report(buckets: &[(f64, u64)]) -> WorkReport {
         let answers = buckets.iter().map(|(_, answers)| answers).sum();
-        AppReport {
-            att: 1,
+        WorkReport {
             period_ms: 1_000,
             served: answers,
             in_time: answers / 2,

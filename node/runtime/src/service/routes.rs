@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use opus_apps::AppRef;
 use opus_ipc::{
-    message::{Code, Fault, ResolveParams, Resolved, ResolvedReplica},
+    message::{Code, Fault, Resolved, ResolvedReplica, RouteResolve},
     serve::Sink,
 };
 use opus_model::Position;
@@ -14,8 +14,8 @@ use tokio::time::{interval, sleep};
 pub(super) use self::{
     forward::forward,
     list::list,
-    replica::{report_with, serve},
-    tunnel::{not_hosted, open_tunnel, permit},
+    replica::{report, serve},
+    tunnel::{open_tunnel, permit},
 };
 use super::{
     ctx::ServiceCtx,
@@ -40,7 +40,7 @@ const WATCH_INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// A watching client sends requests without lookups, so it counts as one lookup per interval.
 const WATCH_COUNT_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) async fn resolve(ctx: &ServiceCtx, params: ResolveParams) -> Result<Resolved, Fault> {
+pub(super) async fn resolve(ctx: &ServiceCtx, params: RouteResolve) -> Result<Resolved, Fault> {
     let (service, client) = subscribe(ctx, &params).await?;
     if service.watch().borrow().replicas.is_empty() {
         service.wait(FIRST_WAIT).await;
@@ -53,7 +53,7 @@ pub(super) async fn resolve(ctx: &ServiceCtx, params: ResolveParams) -> Result<R
     Ok(to_ipc(drawn, service.watch().borrow().source))
 }
 
-pub(super) async fn watch(ctx: &ServiceCtx, params: ResolveParams, sink: Sink<Resolved>) {
+pub(super) async fn watch(ctx: &ServiceCtx, params: RouteResolve, sink: Sink<Resolved>) {
     let (service, client) = match subscribe(ctx, &params).await {
         Ok(followed) => followed,
         Err(fault) => return sink.err(fault),
@@ -97,7 +97,7 @@ async fn ensure_known(ctx: &ServiceCtx, service: &Subscription) -> Result<(), Fa
 
 async fn subscribe(
     ctx: &ServiceCtx,
-    params: &ResolveParams,
+    params: &RouteResolve,
 ) -> Result<(Arc<Subscription>, ClientPlace), Fault> {
     let (app, ip) = (parse_app(&params.app)?, params.client);
     let near = params.near.as_deref().map(peer_of).transpose()?;

@@ -8,9 +8,13 @@ use opus_core::NodeId;
 use opus_ipc::{
     message::{
         Code, Empty, Fault, Role,
-        state::{StateExport, StateLoad, StatePage, StatePrepare},
+        state::{
+            StateCommit, StateCommitted, StateExport, StateGet, StateKeys, StateList, StateLoad,
+            StatePage, StatePrepare, StateSecrets, StateSetSecret, StateShow, StateValues,
+            StateView,
+        },
     },
-    serve::{Conn, Extended},
+    serve::Conn,
 };
 use opus_store::{Caller, Environment, StoreApp, StoreId};
 
@@ -33,61 +37,56 @@ enum Purpose {
 
 /// A program's connection, and the node that serves it.
 #[derive(Clone, Copy)]
-struct CallingProgram<'a> {
-    ctx: &'a ServiceCtx,
-    conn: &'a Conn,
-}
-
-/// Serves a method of this feature.
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "`Extended` is non-exhaustive"
-)]
-pub(super) async fn dispatch(ctx: &ServiceCtx, conn: &Conn, request: Extended) {
-    let program = CallingProgram { ctx, conn };
-    macro_rules! call {
-        ($params:ident, $purpose:ident, |$caller:ident| $call:expr) => {
-            match program
-                .caller(&$params.app, $params.permit.take(), Purpose::$purpose)
-                .await
-            {
-                Ok($caller) => $call,
-                Err(fault) => Err(fault),
-            }
-        };
-    }
-
-    match request {
-        Extended::StateGet(mut get, reply) => {
-            reply.end(call!(get, Read, |caller| caller.get(get).await));
-        }
-        Extended::StateList(mut list, reply) => {
-            reply.end(call!(list, Read, |caller| caller.list(list).await));
-        }
-        Extended::StateCommit(mut commit, reply) => {
-            reply.end(call!(commit, Write, |caller| caller.commit(commit).await));
-        }
-        Extended::StateShow(mut show, reply) => {
-            reply.end(call!(show, Read, |caller| Ok(caller.show().await)));
-        }
-        Extended::StateSecrets(mut show, reply) => {
-            reply.end(call!(show, ReadSecrets, |caller| caller.secrets().await));
-        }
-        Extended::StateSetSecret(mut set, reply) => {
-            let done = call!(set, Manage, |caller| caller
-                .set_secret(set.name, set.value)
-                .await);
-            reply.end(done.map(|()| Empty {}));
-        }
-        Extended::StateExport(params, reply) => reply.end(program.export(params).await),
-        Extended::StatePrepare(params, reply) => reply.end(program.prepare(params).await),
-        Extended::StateLoad(params, reply) => reply.end(program.load(params).await),
-        other => other.refuse(super::out_of_order()),
-    }
+pub(super) struct CallingProgram<'a> {
+    pub(super) ctx: &'a ServiceCtx,
+    pub(super) conn: &'a Conn,
 }
 
 impl<'a> CallingProgram<'a> {
-    async fn export(self, params: StateExport) -> Result<StatePage, Fault> {
+    pub(super) async fn get(self, mut params: StateGet) -> Result<StateValues, Fault> {
+        let caller = self
+            .caller(&params.app, params.permit.take(), Purpose::Read)
+            .await?;
+        caller.get(params).await
+    }
+
+    pub(super) async fn list(self, mut params: StateList) -> Result<StateKeys, Fault> {
+        let caller = self
+            .caller(&params.app, params.permit.take(), Purpose::Read)
+            .await?;
+        caller.list(params).await
+    }
+
+    pub(super) async fn commit(self, mut params: StateCommit) -> Result<StateCommitted, Fault> {
+        let caller = self
+            .caller(&params.app, params.permit.take(), Purpose::Write)
+            .await?;
+        caller.commit(params).await
+    }
+
+    pub(super) async fn show(self, params: StateShow) -> Result<StateView, Fault> {
+        let caller = self
+            .caller(&params.app, params.permit, Purpose::Read)
+            .await?;
+        Ok(caller.show().await)
+    }
+
+    pub(super) async fn secrets(self, params: StateShow) -> Result<StateSecrets, Fault> {
+        let caller = self
+            .caller(&params.app, params.permit, Purpose::ReadSecrets)
+            .await?;
+        caller.secrets().await
+    }
+
+    pub(super) async fn set_secret(self, params: StateSetSecret) -> Result<Empty, Fault> {
+        let caller = self
+            .caller(&params.app, params.permit, Purpose::Manage)
+            .await?;
+        caller.set_secret(params.name, params.value).await?;
+        Ok(Empty {})
+    }
+
+    pub(super) async fn export(self, params: StateExport) -> Result<StatePage, Fault> {
         let from = params
             .from
             .as_deref()
@@ -100,7 +99,7 @@ impl<'a> CallingProgram<'a> {
         caller.export(from.map(|from| from.0), params.cursor).await
     }
 
-    async fn prepare(self, params: StatePrepare) -> Result<Empty, Fault> {
+    pub(super) async fn prepare(self, params: StatePrepare) -> Result<Empty, Fault> {
         let node = self.stores()?;
         let (name, owner) = self.owned(&params.app, params.permit.as_ref())?;
         let spec = Spec::from_cbor(&params.spec);
@@ -169,7 +168,7 @@ impl<'a> CallingProgram<'a> {
         Ok(holders.await?.unwrap_or_default())
     }
 
-    async fn load(self, params: StateLoad) -> Result<Empty, Fault> {
+    pub(super) async fn load(self, params: StateLoad) -> Result<Empty, Fault> {
         let (name, owner) = self.owned(&params.app, params.permit.as_ref())?;
         let store = StoreId {
             overlay: overlay_of(&name, &owner),

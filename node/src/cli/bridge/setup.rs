@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use opus_apps::{Access, AppKind, Delivery, PermitRole, Spec, SpecError};
-use opus_ipc::{client::Client, message::PRIVATE_FEATURE};
+use opus_ipc::client::Client;
 
 use super::{address::Address, args::BridgeArgs};
 use crate::cli::{
@@ -33,11 +33,6 @@ impl Setup {
     ///
     /// Errors: the key is unreadable or belongs to another owner; the node refuses the spec.
     pub(super) async fn new(client: &Client, args: &BridgeArgs) -> Result<Self, Failure> {
-        // Signed frames came with private services. An older node would ignore the setting.
-        if args.signed && !client.has_feature(PRIVATE_FEATURE) {
-            let failure = Failure::failed("the node cannot sign or verify frames");
-            return Err(failure.help("restart the node; it runs an older version"));
-        }
         let mut setup = Self {
             app: args.app.clone(),
             permit: args.permit.as_deref().map(parse_permit).transpose()?,

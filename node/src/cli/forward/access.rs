@@ -4,13 +4,13 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
 use opus_apps::PermitRole;
-use opus_ipc::{client::Client, message::PRIVATE_FEATURE};
+use opus_ipc::client::Client;
 use tokio::time::{sleep, timeout};
 
 use crate::cli::{
     exit::{Exit, Failure},
     owner::{Owner, parse_permit},
-    share::lookup::{find_service, is_permit_for, is_private, require_feature},
+    share::lookup::{find_service, is_permit_for, is_private},
 };
 
 /// Interval of the checks for the end of a permit.
@@ -52,20 +52,14 @@ impl AccessArgs {
             name = found.app;
         }
         let app = find_service(client, &name).await?;
-        if let Some(permit) = &permit {
-            require_feature(client, PRIVATE_FEATURE)?;
-            // A stranger's public service may have taken the short name.
-            if !is_permit_for(permit, &app) {
-                let message = format!("the permit is for another application than {app}");
-                return Err(Failure::new(Exit::Denied, message).help("use the owner's NAME.OWNER"));
-            }
+        // A stranger's public service may have taken the short name.
+        if let Some(permit) = &permit
+            && !is_permit_for(permit, &app)
+        {
+            let message = format!("the permit is for another application than {app}");
+            return Err(Failure::new(Exit::Denied, message).help("use the owner's NAME.OWNER"));
         }
-        if client.has_feature(PRIVATE_FEATURE) {
-            client.permit_tunnels(&app, permit.as_deref()).await?;
-        } else if is_private(client, &app).await {
-            let message = format!("{app} is private, and the node is too old to use a permit");
-            return Err(Failure::new(Exit::Denied, message).help("restart the node"));
-        }
+        client.permit_tunnels(&app, permit.as_deref()).await?;
         Ok(app)
     }
 }

@@ -4,7 +4,7 @@ use std::{io, net::SocketAddr, pin::pin, time::Duration};
 
 use futures::future::{Either, select};
 use opus_ipc::{
-    Code, Fault,
+    Code,
     client::{CallError, Client, TunnelEvents},
     message::{TunnelEvent, TunnelOpen},
     tunnel::Tunnel,
@@ -31,7 +31,7 @@ const CAUSE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The cause of a cut that the node does not explain.
-const NO_CAUSE: &str = "the local node reports no cause; it may run an older version";
+const NO_CAUSE: &str = "the local node reports no cause";
 
 /// Opens the tunnels of one command.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ pub(super) struct Opener {
 #[derive(Debug)]
 pub(super) struct FarEnd {
     pub(super) peer: String,
-    /// `None` with a node that offers only `tunnel.open`.
+    /// `None` for a component, which may call only `tunnel.open`.
     events: Option<TunnelEvents>,
 }
 
@@ -143,7 +143,7 @@ impl Opener {
                 }
                 (opened, tunnel, Some(events))
             }
-            Err(CallError::Fault(fault)) if is_not_offered(&fault) => {
+            Err(CallError::Fault(fault)) if fault.code == Code::Denied => {
                 let (opened, tunnel) = self.node.tunnel(target).await?;
                 (opened, tunnel, None)
             }
@@ -157,9 +157,4 @@ impl Opener {
             },
         ))
     }
-}
-
-/// Whether the node is too old for a request, or reserves it for a higher role.
-pub(super) fn is_not_offered(fault: &Fault) -> bool {
-    matches!(fault.code, Code::Unsupported | Code::Denied)
 }

@@ -8,6 +8,7 @@ use std::{
 };
 
 use opus_ipc::{
+    Code,
     client::{CallError, ConnectError, TunnelEvents},
     message::{TunnelEvent, TunnelOpen},
 };
@@ -16,7 +17,7 @@ use socket2::SockRef;
 use tokio::time::sleep;
 
 use super::{
-    opener::{Opener, RETRY_DELAY, is_not_offered},
+    opener::{Opener, RETRY_DELAY},
     report::{NODE_STOPPED, Reporter},
 };
 
@@ -36,13 +37,12 @@ pub(super) async fn serve(listener: SharedListener, opener: Arc<Opener>, target:
     loop {
         match opener.node.forward_listener(&target, &listener.0).await {
             Ok(events) => follow(events, reporter, &target).await,
-            Err(CallError::Fault(fault)) if is_not_offered(&fault) => tokio::select! {
-                Err(error) = carry_clients(&listener.0, &opener, &target) => {
+            // Only an admin may pass a listener.
+            Err(CallError::Fault(fault)) if fault.code == Code::Denied => {
+                if let Err(error) = carry_clients(&listener.0, &opener, &target).await {
                     reporter.warn(&format!("cannot accept a client: {error}"));
                 }
-                // It may return as a newer version.
-                () = opener.node.lost() => {}
-            },
+            }
             Err(CallError::Lost(_) | CallError::Connect(ConnectError::NoNode { .. })) => {}
             Err(error) => reporter.warn(&format!("cannot pass a port to the node: {error}")),
         }

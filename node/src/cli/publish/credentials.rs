@@ -49,7 +49,7 @@ impl Credentials {
             } else {
                 deployed.spec.sending_role()
             };
-            // Released nodes accept no permits, so pass one only where it counts.
+            // Without `[access]`, no role needs a permit.
             if deployed.spec.access.is_some() {
                 params.permit = Some(owner.permit(client, &deployed, needed));
             }

@@ -25,17 +25,6 @@ const SPEC_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval of the checks for a retirement.
 const RETIREMENT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Errors: the node is too old to have `feature`.
-pub(in crate::cli) fn require_feature(client: &Client, feature: &str) -> Result<(), Failure> {
-    let welcome = client.welcome();
-    if welcome.features.iter().any(|known| known == feature) {
-        return Ok(());
-    }
-    let version = welcome.version;
-    let message = format!("the node (version {version}) lacks the feature {feature:?}");
-    Err(Failure::failed(message).help("restart the node; it runs an older version"))
-}
-
 /// Returns the full name of the application that `permit` is for. Errors: it is unknown.
 pub(super) async fn find_permitted(client: &Client, permit: &[u8]) -> Result<String, Failure> {
     let search = async {
@@ -107,6 +96,7 @@ pub(in crate::cli) async fn has_replica(client: &Client, app: &str) -> bool {
         app: app.to_owned(),
         n: Some(1),
         near: None,
+        client: None,
     };
     client.call(&resolve).await.is_ok()
 }

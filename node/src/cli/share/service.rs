@@ -5,13 +5,13 @@ use std::fmt::Write;
 use opus_apps::{Access, Allowed, AppKind, AppRef, PermitRole, Spec};
 use opus_ipc::{
     client::Client,
-    message::{PRIVATE_FEATURE, Proto, ServerHost},
+    message::{Proto, ServerHost},
 };
 use opus_runtime::tunnel::Listeners;
 
 use super::{
     args::ShareArgs,
-    lookup::{find_permitted, find_service, is_private, require_feature},
+    lookup::{find_permitted, find_service, is_private},
     port::PortMap,
 };
 use crate::cli::{
@@ -39,10 +39,6 @@ pub(super) struct Service {
 
 /// Deploys the service if it is the user's own, and otherwise looks it up.
 pub(super) async fn choose_service(client: &Client, args: &ShareArgs) -> Result<Service, Failure> {
-    require_feature(client, "ports")?;
-    for feature in args.params("").features() {
-        require_feature(client, feature)?;
-    }
     let permit = args.permit()?;
     let name = match (&args.name, &permit) {
         (Some(name), _) => name.clone(),
@@ -95,7 +91,6 @@ impl Service {
         let has_private_spec = is_private(client, &app).await;
         let is_private = has_private_spec || args.private;
         if is_private {
-            require_feature(client, PRIVATE_FEATURE)?;
             warn_of_bypasses(args).await;
         }
         if is_private && !has_private_spec {

@@ -10,7 +10,7 @@ use opus_apps::{Access, Allowed, PeerName, Spec, StateTable};
 use opus_ipc::{
     Code,
     client::{CallError, Client},
-    message::state::{STATE_FEATURE, StatePrepare, StateShow, StateView},
+    message::state::{StatePrepare, StateShow, StateView},
 };
 use rand::{TryRng, rngs::SysRng};
 use tokio::time::{Instant, sleep, timeout};
@@ -24,7 +24,6 @@ use crate::cli::{
     exit::{Exit, Failure},
     output::{note, warn},
     owner::{OwnedApp, Owner},
-    share::lookup::require_feature,
 };
 
 /// With fewer hosts, the loss of one stops the store.
@@ -106,7 +105,6 @@ impl<'a> StoreChange<'a> {
         let encoded = encoded.map_err(|error| Failure::failed(error.to_string()).unchanged())?;
 
         if self.plan.needs_consent(&table) {
-            require_feature(self.client, STATE_FEATURE)?;
             let app = self.owner.app(&described.name)?.to_string();
             let permit = self.owner.store_permit(self.client, described);
             let mut params = StatePrepare::new(&app, permit, Bytes::from(encoded));
@@ -262,7 +260,7 @@ pub(super) async fn view_without_table(
 ) -> Result<Option<StateView>, Failure> {
     // A store needs `[access]`, which no update can drop.
     let may_have_store = spec.access.is_some() && !spec.retired;
-    if !may_have_store || !client.has_feature(STATE_FEATURE) {
+    if !may_have_store {
         return Ok(None);
     }
 

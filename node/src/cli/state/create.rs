@@ -1,7 +1,7 @@
 //! `state create`: gives an application a store without deploying a component, or changes one.
 
 use opus_apps::{AppKind, AppRef, ContentKind, PermitRole, Spec};
-use opus_ipc::{client::Client, message::state::STATE_FEATURE};
+use opus_ipc::client::Client;
 use serde_json::json;
 
 use super::{
@@ -18,7 +18,6 @@ use crate::cli::{
     identify::find_grantees,
     output::{Output, warn},
     owner::{OwnedApp, Owner, succeed_retired},
-    share::lookup::require_feature,
     versions::catch_up,
 };
 
@@ -28,7 +27,6 @@ pub(super) async fn create(
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let client = connect(global).await?;
-    require_feature(&client, STATE_FEATURE)?;
     let hosts = find_grantees(&client, &args.host).await?;
     let wishes = StoreWishes::new(&hosts, args.options)?;
     let owner = Owner::for_name(args.key.as_deref(), &args.name)?;

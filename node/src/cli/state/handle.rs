@@ -7,7 +7,6 @@ use opus_apps::{AppRef, Spec};
 use opus_ipc::{
     Code,
     client::{CallError, Client, retry},
-    message::state::STATE_FEATURE,
 };
 
 use super::args::{StoreAccessArgs, StoreOwnerArgs};
@@ -17,7 +16,6 @@ use crate::cli::{
     exit::{Exit, Failure},
     output::warn,
     owner::{Owner, key_or_default, parse_permit},
-    share::lookup::require_feature,
 };
 
 /// Longest wait for the spec of an application that was deployed through another node.
@@ -48,7 +46,6 @@ impl StoreHandle {
     pub(super) async fn open(global: &Global, args: &StoreAccessArgs) -> Result<Self, Failure> {
         let permit = args.permit.as_deref().map(parse_permit).transpose()?;
         let client = connect(global).await?;
-        require_feature(&client, STATE_FEATURE)?;
 
         let mut owner = None;
         if permit.is_none() {
@@ -90,7 +87,6 @@ impl StoreHandle {
             failure
         })?;
         let client = connect(global).await?;
-        require_feature(&client, STATE_FEATURE)?;
 
         let found = owner.find(&client, &args.app).await?;
         Ok(Self {

@@ -12,7 +12,7 @@ use std::{
 
 use opus_apps::{PeerName, Spec};
 use opus_config::{units, wall_clock::since_1970};
-use opus_ipc::message::state::{STATE_FEATURE, StateLoad};
+use opus_ipc::message::state::StateLoad;
 use opus_runtime::page::words::{count, span};
 use tokio::time::Instant;
 
@@ -34,7 +34,6 @@ use crate::{
         identify::find_grantees,
         output::{Output, note},
         owner::OwnedApp,
-        share::lookup::require_feature,
         versions::catch_up,
     },
 };
@@ -59,7 +58,6 @@ pub(super) async fn restore(
     let export = VerifiedExport::open(&args.file).map_err(|error| refused(args, &error))?;
 
     let client = connect(global).await?;
-    require_feature(&client, STATE_FEATURE)?;
     let hosts = find_grantees(&client, &args.host).await?;
     let wishes = StoreWishes::new(&hosts, args.options)?;
     let mut known = known_service(&client, &name).await?;

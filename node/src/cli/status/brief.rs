@@ -6,7 +6,7 @@ use opus_ipc::{
     client::Client,
     message::{
         Status,
-        machines::{MACHINES_FEATURE, MachineLine, RunningApp},
+        machines::{MachineLine, RunningApp},
         relay::RelayStatus,
     },
 };
@@ -31,10 +31,6 @@ pub(super) struct Brief {
 impl Brief {
     /// `None` if the node is an older one, or does not show its network to this client.
     pub(super) async fn read(client: &Client, status: &Status) -> Option<Self> {
-        if !client.has_feature(MACHINES_FEATURE) {
-            return None;
-        }
-
         let (machines, running, relay) =
             tokio::join!(client.machines(true), client.running(), client.relay());
         let mut machines = machines.ok().map(|list| list.machines);

@@ -5,7 +5,7 @@ use std::{convert::Infallible, time::Duration};
 use opus_core::NodeId;
 use opus_ipc::{
     client::{Client, Counts},
-    message::crowd::{CROWD_FEATURE, FileLine},
+    message::crowd::FileLine,
 };
 use tokio::{
     sync::watch,
@@ -86,7 +86,7 @@ impl FileDownload {
     ///
     /// Errors: the output is not the file that was declared, or the node does not report that file.
     pub(super) async fn verify(&mut self, counts: &Counts) -> Result<(), Failure> {
-        if self.client.has_feature(CROWD_FEATURE) && !self.is_whole(counts) {
+        if !self.is_whole(counts) {
             let files = self.final_files().await?;
             self.note(&files, counts);
         }

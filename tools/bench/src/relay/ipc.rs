@@ -90,7 +90,7 @@ async fn program(plane: DataPlane) -> anyhow::Result<Client> {
     let about = About {
         node: "bench".to_owned(),
         id: plane.me,
-        version: "0".to_owned(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
         network: "main".to_owned(),
     };
     let (data, overlay, runtime) = (

@@ -106,6 +106,7 @@ async fn ask(client: &Client, app: String, line: &str) -> anyhow::Result<String>
         app,
         n: Some(4),
         near: None,
+        client: None,
     };
     let routes = client.call(&resolve).await?;
     for at in routes.nodes.iter().flat_map(|node| &node.at) {

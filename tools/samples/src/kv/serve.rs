@@ -17,7 +17,7 @@ use bytes::Bytes;
 use opus_core::{Limits, codec};
 use opus_ipc::{
     client::{Attachment, CallError, Client},
-    message::{AppAttach, AppReport, As, Code, LeaseState, Port, Proto, Step},
+    message::{AppAttach, AppReport, As, Code, LeaseState, Port, Proto, Step, WorkReport},
 };
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -172,14 +172,14 @@ async fn report(
         let steps = STEPS_MS.iter().zip(&replica.steps);
         let steps = steps.map(|(&ms, answers)| Step(ms, answers.swap(0, Ordering::Relaxed)));
         let able = replica.able();
-        let report = AppReport {
-            att: attachment.attached().att,
+        let work = WorkReport {
             period_ms: 1_000,
             served,
             in_time,
             hist: Some(steps.collect()),
             load: Some((served as f64 / able as f64).min(1.0)),
         };
+        let report = AppReport::work(attachment.attached().att, work);
         client.call(&report).await?;
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use opus_core::NodeId;
 use opus_ipc::{
-    message::{Code, Fault, SendParams},
+    message::{Code, Fault, FramesSend},
     wire::MESSAGE_MAX,
 };
 
@@ -22,7 +22,7 @@ impl OpenMessages {
     /// Returns whether the first frame of a call continues a message.
     ///
     /// Errors: `too_large`, which abandons the message; `quota`.
-    pub(super) fn admit(&mut self, params: &SendParams) -> Result<bool, Fault> {
+    pub(super) fn admit(&mut self, params: &FramesSend) -> Result<bool, Fault> {
         let open = self.0.get(&key(params)).copied();
         let parts = if params.more { params.data.len() } else { 1 };
         if open.unwrap_or(0) + bytes(params, parts) > MESSAGE_MAX {
@@ -38,7 +38,7 @@ impl OpenMessages {
     }
 
     /// Records that the first `accepted` frames of a call were sent.
-    pub(super) fn record(&mut self, params: &SendParams, accepted: usize) {
+    pub(super) fn record(&mut self, params: &FramesSend, accepted: usize) {
         if accepted == 0 {
             return;
         }
@@ -55,12 +55,12 @@ impl OpenMessages {
     }
 }
 
-fn key(params: &SendParams) -> (Option<NodeId>, u8) {
+fn key(params: &FramesSend) -> (Option<NodeId>, u8) {
     (params.to, params.flow.unwrap_or(0))
 }
 
 /// The size of the first `parts` frames of a call.
-fn bytes(params: &SendParams, parts: usize) -> usize {
+fn bytes(params: &FramesSend, parts: usize) -> usize {
     let free = params.seq.map_or(0, |_| SEAL_BYTES);
     let size = |part: &Bytes| part.len().saturating_sub(free);
     params.data.iter().take(parts).map(size).sum()

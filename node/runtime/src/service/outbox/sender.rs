@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use opus_apps::{Delivery, Spec};
 use opus_core::{Contact, NodeId, OverlayId};
-use opus_ipc::message::{Code, Empty, Fault, Flushed, SendParams, Sent, crowd::BeginFile};
+use opus_ipc::message::{Code, Empty, Fault, Flushed, FramesSend, Sent, crowd::BeginFile};
 use opus_model::Class;
 use opus_relay::FlowId;
 use opus_site::Role;
@@ -63,7 +63,7 @@ impl ProgramSender {
     pub(super) async fn send(
         &self,
         messages: &mut OpenMessages,
-        params: &SendParams,
+        params: &FramesSend,
     ) -> Result<Sent, Fault> {
         let mut batch = SendBatch::of(&params.data);
         batch.last = params.last == Some(true);

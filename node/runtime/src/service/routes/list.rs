@@ -66,7 +66,7 @@ fn cursor_of(text: &str) -> Result<NodeId, Fault> {
 
 fn silent_root(service: &Subscription) -> Fault {
     let msg = format!(
-        "the root of {} sends no list of replicas: it is unreachable, or an older node",
+        "the root of {} sends no list of replicas: it is unreachable",
         service.app
     );
     Fault::new(Code::Unavailable, msg)

@@ -8,7 +8,7 @@ use std::{
 use opus_core::OverlayId;
 use opus_ipc::{
     message::{
-        AppReport, AttachParams, Code, Fault, Proto, ReportParams, Reported, Role, ServedPort,
+        AppReport, AttachParams, Code, Fault, Proto, Reported, Role, ServedPort, WorkReport,
     },
     serve::Conn,
 };
@@ -114,12 +114,12 @@ fn own_port(number: u16, named: &[(Port, u16)]) -> (Port, u16) {
 }
 
 /// Handles `app.report`, and returns the number of a replica's clients.
-pub(in crate::service) async fn report_with(
+pub(in crate::service) async fn report(
     ctx: &ServiceCtx,
     attachments: &Attachments,
     served: &Mutex<RequestCounts>,
     conn: &Arc<Conn>,
-    params: ReportParams,
+    params: AppReport,
 ) -> Result<Reported, Fault> {
     attachments.owned(conn, params.att, |_| ())?;
     let (att, is_ready) = (u32::try_from(params.att).unwrap_or_default(), params.ready);
@@ -137,7 +137,7 @@ pub(in crate::service) async fn report_with(
         return Err(Fault::new(Code::BadRequest, msg));
     }
     if let Some(work) = params.work {
-        record_work(ctx, attachments, served, conn, work).await?;
+        record_work(ctx, attachments, served, conn, params.att, work).await?;
     }
     Ok(clients.map_or_else(Reported::default, |count| Reported::new(count as u64)))
 }
@@ -148,9 +148,10 @@ async fn record_work(
     attachments: &Attachments,
     served: &Mutex<RequestCounts>,
     conn: &Arc<Conn>,
-    params: AppReport,
+    att: u64,
+    params: WorkReport,
 ) -> Result<(), Fault> {
-    let overlay = attachments.owned(conn, params.att, |attachment| attachment.overlay)?;
+    let overlay = attachments.owned(conn, att, |attachment| attachment.overlay)?;
     lock(served).record(overlay, &params);
     #[expect(clippy::cast_possible_truncation, reason = "from 0 to 1")]
     let report = ReplicaReport {
@@ -160,7 +161,7 @@ async fn record_work(
         load: params.load.map(|load| load as f32),
         at: ctx.handle.clock().now(),
     };
-    let att = u32::try_from(params.att).unwrap_or_default();
+    let att = u32::try_from(att).unwrap_or_default();
     let stored = ctx
         .handle
         .ask(move |core| core.report(overlay, att, report));

@@ -5,7 +5,8 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use opus_apps::Permit;
 use opus_ipc::{
     message::{
-        Code, Empty, Fault, Proto, ResolveParams, Role, TunnelOpen, TunnelOpened, TunnelPermit,
+        Code, Empty, Fault, Proto, Role, RouteResolve, TunnelOpen, TunnelOpened, TunnelParams,
+        TunnelPermit,
     },
     serve::{Conn, TunnelReply},
     tunnel::Tunnel,
@@ -38,10 +39,12 @@ pub(super) struct Connected {
 pub(in crate::service) async fn open_tunnel(
     ctx: &ServiceCtx,
     conn: &Conn,
-    params: TunnelOpen,
-    permit: Option<Vec<u8>>,
+    params: TunnelParams,
     reply: TunnelReply,
 ) {
+    if params.https.is_some() {
+        return reply.err(not_hosted());
+    }
     if let Some(scope) = &conn.peer.scope
         && !components::have_one_owner(scope, &params.app)
     {
@@ -49,7 +52,8 @@ pub(in crate::service) async fn open_tunnel(
         return reply.err(Fault::new(Code::Denied, msg));
     }
     let is_udp = params.proto == Some(Proto::Udp);
-    let Some(connected) = connect(ctx, conn, &params, permit, None, reply).await else {
+    let Some(connected) = connect(ctx, conn, &params.target(), params.permit, None, reply).await
+    else {
         return;
     };
     let carried = ctx
@@ -98,7 +102,7 @@ pub(super) async fn connect(
 }
 
 /// The fault for a `tunnel.open` with `https`, which only the socket of a hosted process serves.
-pub(in crate::service) fn not_hosted() -> Fault {
+fn not_hosted() -> Fault {
     let msg = "the node connects only hosted components to HTTPS servers";
     Fault::new(Code::Unsupported, msg).help("omit `https`, or connect to the server yourself")
 }
@@ -123,7 +127,7 @@ pub(super) async fn service_of(
     given: Option<Vec<u8>>,
 ) -> Result<Arc<Subscription>, Fault> {
     require_not_expelled(&ctx.handle)?;
-    let (service, _) = subscribe(ctx, &ResolveParams::new(app)).await?;
+    let (service, _) = subscribe(ctx, &RouteResolve::new(app)).await?;
     if service.watch().borrow().replicas.is_empty() && ensure_known(ctx, &service).await.is_err() {
         service.wait(FIRST_WAIT).await;
         ensure_known(ctx, &service).await?;

@@ -1,4 +1,4 @@
-//! The methods that later features added: local names, lists of replicas and tunnels.
+//! Shorthands for single methods, lists of several pages, and tunnels.
 
 use bytes::BytesMut;
 use tokio::io::AsyncWriteExt;
@@ -9,18 +9,17 @@ use crate::{
     message::{
         Code, ContentPut, ContentReport, ContentServing, ContentShow, ContentView, ContentWant,
         Empty, Fault, FromClient, FromNode, Hello, ListedReplica, NameForget, NameLine, NameList,
-        NameSet, Names, OverlayShow, ReplicaPage, RouteList, ShareKeep, ShareLine, ShareStop,
-        Shares, TunnelOpen, TunnelOpened, TunnelPermit,
-        crowd::{BeginFile, CROWD_FEATURE, CrowdView},
+        NameSet, Names, OverlayShow, RouteList, ShareKeep, ShareLine, ShareStop, Shares,
+        TunnelOpen, TunnelOpened, TunnelParams, TunnelPermit,
+        crowd::{BeginFile, CrowdView},
         frame::Named,
-        machines::{FoundNode, MachineList, MachinesQuery, NetworkAmend, NodeFind, RunningApps},
+        machines::{MachineList, MachinesQuery, NetworkAmend, NodeFind, RunningApps},
         network::{NetworkUpdate, NetworkView},
-        outbound::{OUTBOUND_FEATURE, TunnelHttps},
-        refresh::{AppRefresh, REFRESH_FEATURE, Refreshed},
+        refresh::{AppRefresh, Refreshed},
         relay::RelayStatus,
         survey::{NodePing, OverlayTree, Pinged},
     },
-    method::AddedMethod,
+    method::Method,
     tunnel::{Transport, Tunnel},
     wire::{FRAME_MAX, ReadError, Reader},
 };
@@ -31,7 +30,7 @@ const PAGES_MAX: usize = 4_096;
 impl Client {
     /// Returns the node's pinned names.
     pub async fn names(&self) -> Result<Vec<NameLine>, CallError> {
-        let Names { names } = self.call_added(AddedMethod::NameList, &NameList {}).await?;
+        let Names { names } = self.call(&NameList {}).await?;
         Ok(names)
     }
 
@@ -39,25 +38,25 @@ impl Client {
     pub async fn set_name(&self, name: &str, app: &str) -> Result<NameLine, CallError> {
         let (name, app) = (name.to_owned(), app.to_owned());
         let params = NameSet { name, app };
-        self.call_added(AddedMethod::NameSet, &params).await
+        self.call(&params).await
     }
 
     /// Removes the pin of a local name. For admins.
     pub async fn forget_name(&self, name: &str) -> Result<(), CallError> {
         let name = name.to_owned();
         let params = NameForget { name };
-        let Empty {} = self.call_added(AddedMethod::NameForget, &params).await?;
+        let Empty {} = self.call(&params).await?;
         Ok(())
     }
 
     /// Returns the commands that the node keeps.
     pub async fn shares(&self) -> Result<Shares, CallError> {
-        self.call_added(AddedMethod::ShareList, &Empty {}).await
+        self.call_shared(Method::ShareList, &Empty {}).await
     }
 
     /// Lets the node run a command at each start. Fails if its first run fails. For admins.
     pub async fn keep_share(&self, params: &ShareKeep) -> Result<ShareLine, CallError> {
-        self.call_added(AddedMethod::ShareKeep, params).await
+        self.call(params).await
     }
 
     /// Ends and removes a kept command. For admins.
@@ -65,18 +64,18 @@ impl Client {
         let params = ShareStop {
             name: name.to_owned(),
         };
-        let Empty {} = self.call_added(AddedMethod::ShareStop, &params).await?;
+        let Empty {} = self.call(&params).await?;
         Ok(())
     }
 
     /// Returns the members and codes of a closed network. For admins.
     pub async fn network(&self) -> Result<NetworkView, CallError> {
-        self.call_added(AddedMethod::NetworkShow, &Empty {}).await
+        self.call_shared(Method::NetworkShow, &Empty {}).await
     }
 
     /// Changes the charter or the codes of a closed network. For admins.
     pub async fn update_network(&self, params: &NetworkUpdate) -> Result<(), CallError> {
-        let Empty {} = self.call_added(AddedMethod::NetworkUpdate, params).await?;
+        let Empty {} = self.call(params).await?;
         Ok(())
     }
 
@@ -85,9 +84,7 @@ impl Client {
         let mut query = MachinesQuery { call, after: None };
         let mut all = MachineList::default();
         loop {
-            let page: MachineList = self
-                .call_added(AddedMethod::NetworkMachines, &query)
-                .await?;
+            let page = self.call(&query).await?;
             all.machines.extend(page.machines);
             all.in_doubt = page.in_doubt;
 
@@ -103,7 +100,7 @@ impl Client {
 
     /// Changes the list of machines of a closed network. For admins.
     pub async fn amend_network(&self, params: &NetworkAmend) -> Result<(), CallError> {
-        let Empty {} = self.call_added(AddedMethod::NetworkAmend, params).await?;
+        let Empty {} = self.call(params).await?;
         Ok(())
     }
 
@@ -113,76 +110,61 @@ impl Client {
             peer: peer.to_owned(),
             grants,
         };
-        let found: FoundNode = self.call_added(AddedMethod::NodeFind, &params).await?;
+        let found = self.call(&params).await?;
         Ok(found.peer)
     }
 
     /// Returns the sites, services and streams that run, with their URLs.
     pub async fn running(&self) -> Result<RunningApps, CallError> {
-        self.call_added(AddedMethod::NodeRunning, &Empty {}).await
+        self.call_shared(Method::NodeRunning, &Empty {}).await
     }
 
     /// Returns the whole tree of an overlay of which the node is a member.
     pub async fn tree(&self, params: &OverlayShow) -> Result<OverlayTree, CallError> {
-        self.call_added(AddedMethod::OverlayTree, params).await
+        self.call_shared(Method::OverlayTree, params).await
     }
 
     /// Measures the path to another node. Fails with `deadline` if that node does not reply.
     pub async fn ping(&self, params: &NodePing) -> Result<Pinged, CallError> {
-        self.call_added(AddedMethod::NodePing, params).await
+        self.call(params).await
     }
 
     /// Returns once the node has compared its spec of `app`, a full name, with those of its peers.
-    /// Call it before signing a version. A node without the feature only gets a second to start.
+    /// Call it before signing a version.
     ///
     /// Errors: `unavailable` while the node reaches none of its network.
     pub async fn refresh(&self, app: &str) -> Result<Refreshed, CallError> {
-        if self.has_feature(REFRESH_FEATURE) {
-            let params = AppRefresh {
-                app: app.to_owned(),
-            };
-            return self.call_added(AddedMethod::AppRefresh, &params).await;
-        }
-
-        let age_ms = self.call(&crate::message::NodeStatus {}).await?.uptime_ms;
-        let rest = std::time::Duration::from_millis(1_000_u64.saturating_sub(age_ms));
-        tokio::time::sleep(rest).await;
-        Ok(Refreshed::default())
+        let app = app.to_owned();
+        self.call(&AppRefresh { app }).await
     }
 
-    /// Declares the next frames of an attachment as a file. Does nothing at an older node.
+    /// Declares the next frames of an attachment as a file.
     pub async fn begin_file(&self, params: &BeginFile) -> Result<(), CallError> {
-        if self.has_feature(CROWD_FEATURE) {
-            let Empty {} = self.call_added(AddedMethod::BeginFile, params).await?;
-        }
+        let Empty {} = self.call(params).await?;
         Ok(())
     }
 
-    /// Returns the files and partners of `app` at this node. An older node has none.
+    /// Returns the files and partners of `app` at this node.
     pub async fn crowd(&self, app: &str) -> Result<CrowdView, CallError> {
-        if !self.has_feature(CROWD_FEATURE) {
-            return Ok(CrowdView::default());
-        }
-
         let app = app.to_owned();
-        self.call_added(AddedMethod::CrowdShow, &OverlayShow { app })
+        self.call_shared(Method::CrowdShow, &OverlayShow { app })
             .await
     }
 
     /// Calls `node.relay`.
     pub async fn relay(&self) -> Result<RelayStatus, CallError> {
-        self.call_added(AddedMethod::NodeRelay, &Empty {}).await
+        self.call_shared(Method::NodeRelay, &Empty {}).await
     }
 
     /// Passes pieces of a hosted application to the node.
     pub async fn put_content(&self, params: &ContentPut) -> Result<(), CallError> {
-        let Empty {} = self.call_added(AddedMethod::ContentPut, params).await?;
+        let Empty {} = self.call(params).await?;
         Ok(())
     }
 
     /// Waits until the node has a piece on disk. For hosted replicas.
     pub async fn want_content(&self, params: &ContentWant) -> Result<(), CallError> {
-        let Empty {} = self.call_added(AddedMethod::ContentWant, params).await?;
+        let Empty {} = self.call(params).await?;
         Ok(())
     }
 
@@ -191,25 +173,23 @@ impl Client {
         &self,
         params: &ContentReport,
     ) -> Result<ContentServing, CallError> {
-        self.call_added(AddedMethod::ContentReport, params).await
+        self.call(params).await
     }
 
     /// Returns the holders of `app`, or without it the applications that the node holds.
     pub async fn content(&self, app: Option<&str>) -> Result<ContentView, CallError> {
         let app = app.map(str::to_owned);
-        self.call_added(AddedMethod::ContentShow, &ContentShow { app })
-            .await
+        self.call(&ContentShow { app }).await
     }
 
     /// Returns all replicas of a service. Each page of up to 16 nodes takes a round trip to the
     /// service's root, so this is for overviews, not for each client.
     ///
-    /// Fails with `unavailable` if the root does not answer or is an older node, and with
-    /// `unsupported` if this node lacks the feature `routes`.
+    /// Fails with `unavailable` if the root does not answer.
     pub async fn replicas(&self, app: &str) -> Result<Vec<ListedReplica>, CallError> {
         let (mut params, mut all) = (RouteList::new(app, None), Vec::new());
         for _ in 0..PAGES_MAX {
-            let page: ReplicaPage = self.call_added(AddedMethod::RouteList, &params).await?;
+            let page = self.call(&params).await?;
             all.extend(page.nodes);
             params.after = page.next;
             if params.after.is_none() {
@@ -225,9 +205,7 @@ impl Client {
     /// Fails with `unavailable` if no replica accepts, and with `not_found` if none has the port.
     /// A private service needs [`Self::permit_tunnels`] first, and otherwise fails with `denied`.
     pub async fn tunnel(&self, params: &TunnelOpen) -> Result<(TunnelOpened, Tunnel), CallError> {
-        self.link().await?.require("tunnel")?;
-        self.take_over(AddedMethod::TunnelOpen, Raw::of(params))
-            .await
+        self.take_over(Method::TunnelOpen, Raw::of(params)).await
     }
 
     /// Connects the hosted component of `app` to an HTTPS server. The node speaks TLS, so the
@@ -238,13 +216,13 @@ impl Client {
         host: &str,
         port: Option<u16>,
     ) -> Result<Tunnel, CallError> {
-        self.link().await?.require(OUTBOUND_FEATURE)?;
-        let params = TunnelHttps {
+        let params = TunnelParams {
             app: app.to_owned(),
             https: Some(host.to_owned()),
             port,
+            ..TunnelParams::default()
         };
-        let opened = self.take_over(AddedMethod::TunnelOpen, Raw::of(&params));
+        let opened = self.take_over(Method::TunnelOpen, Raw::of(&params));
         Ok(opened.await?.1)
     }
 
@@ -256,16 +234,19 @@ impl Client {
             app: app.to_owned(),
             permit: permit.map(<[u8]>::to_vec),
         };
-        let Empty {} = self.call_added(AddedMethod::TunnelPermit, &params).await?;
+        let Empty {} = self.call(&params).await?;
         Ok(())
     }
 
     /// Calls a method that takes over its connection, on a new one.
     pub(super) async fn take_over(
         &self,
-        method: AddedMethod,
+        method: Method,
         params: Raw,
     ) -> Result<(TunnelOpened, Tunnel), CallError> {
+        // This waits for a node that restarts, and checks its version.
+        self.link().await?;
+
         let dial = &self.inner.dial;
         let no_node = |error| ConnectError::NoNode {
             at: dial.name(),
@@ -278,9 +259,10 @@ impl Client {
         open_tunnel(dial.dial().await.map_err(no_node)?, &hello, method, params).await
     }
 
-    pub(super) async fn call_added<P: Body, A: Body>(
+    /// Calls a method whose parameter type does not tell it from others.
+    pub(super) async fn call_shared<P: Body, A: Body>(
         &self,
-        method: AddedMethod,
+        method: Method,
         params: &P,
     ) -> Result<A, CallError> {
         let params = Raw::of(params);
@@ -291,14 +273,14 @@ impl Client {
 async fn open_tunnel(
     mut io: impl Transport,
     hello: &Hello,
-    method: AddedMethod,
+    method: Method,
     params: Raw,
 ) -> Result<(TunnelOpened, Tunnel), CallError> {
     let mut out = BytesMut::new();
     FromClient::Hello(hello.clone()).write(&mut out);
     let request = FromClient::Req {
         call: 1,
-        method: Named::Unknown(method.name().to_owned()),
+        method: Named::Known(method),
         params,
     };
     request.write(&mut out);
