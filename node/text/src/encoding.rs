@@ -1,43 +1,118 @@
-//! Encodings and line ends, as editors and spreadsheets save them.
+//! Turns the bytes of a file into text.
 
-/// The characters of Windows-1252 at 0x80 to 0x9F; its other bytes are those of Latin-1.
-const WINDOWS_1252: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
+use std::{error::Error, fmt, io};
 
-/// Decodes UTF-8 or UTF-16, with or without a byte-order mark, and ends all lines with `\n`.
-/// Bytes that are not UTF-8 are read as Windows-1252.
-pub fn decode(bytes: &[u8]) -> String {
-    let text = match bytes {
-        [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => utf16(bytes, u16::from_be_bytes),
-        _ => utf8(bytes),
-    };
-    // DOS editors end a file with Ctrl-Z.
-    let text = text
-        .trim_start_matches('\u{feff}')
-        .trim_end_matches('\u{1a}');
-    if !text.contains('\r') {
-        return text.to_owned();
+use encoding_rs::{DecoderResult, UTF_8};
+
+/// Bytes that are not text. No part of them is returned.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DecodeError {
+    /// The line of the first such byte, from 1.
+    pub line: usize,
+    /// The cause, and the remedy.
+    pub problem: String,
+}
+
+/// Decodes UTF-8, or UTF-16 with a byte-order mark, and ends all lines with `\n`.
+pub fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
+    let mut decoder = UTF_8.new_decoder();
+    let capacity = decoder.max_utf8_buffer_length_without_replacement(bytes.len());
+    let mut text = String::with_capacity(capacity.expect("a slice fills at most half the memory"));
+    let (result, _) = decoder.decode_to_string_without_replacement(bytes, &mut text, true);
+    text.shrink_to_fit();
+    let mut text = with_unix_line_ends(text);
+
+    // Latin letters in UTF-16 without a mark are valid UTF-8, with a NUL next to each.
+    if let Some(at) = text.find('\0') {
+        let cause = "it has the control character NUL, so the file is binary, or UTF-16 without a \
+                     byte-order mark";
+        return Err(DecodeError::after(&text[..at], cause));
     }
-    let text = text.replace("\r\r\n", "\n").replace("\r\n", "\n");
-    text.replace('\r', "\n")
+    if result != DecoderResult::InputEmpty {
+        let cause = format!("it is not valid {}", decoder.encoding().name());
+        return Err(DecodeError::after(&text, &cause));
+    }
+
+    // DOS editors end a file with Ctrl-Z.
+    text.truncate(text.trim_end_matches('\u{1a}').len());
+    Ok(text)
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> String {
-    let units = bytes.chunks(2).map(|pair| {
-        // Half a unit: `echo >>` has appended to the file. The parser then names the line.
-        <[u8; 2]>::try_from(pair).map_or(0xfffd, unit)
-    });
-    String::from_utf16_lossy(&units.collect::<Vec<_>>())
+impl DecodeError {
+    fn after(valid: &str, cause: &str) -> Self {
+        Self {
+            line: valid.matches('\n').count() + 1,
+            problem: format!("{cause}; save the file as UTF-8"),
+        }
+    }
 }
 
-fn utf8(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        text.push_str(chunk.valid());
-        text.extend(chunk.invalid().iter().map(|&byte| {
-            let special = WINDOWS_1252.chars().nth(usize::from(byte & 0x7f));
-            special.unwrap_or(char::from(byte))
-        }));
+impl fmt::Display for DecodeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "line {}: {}", self.line, self.problem)
+    }
+}
+
+impl Error for DecodeError {}
+
+impl From<DecodeError> for io::Error {
+    fn from(error: DecodeError) -> Self {
+        Self::new(io::ErrorKind::InvalidData, error)
+    }
+}
+
+fn with_unix_line_ends(mut text: String) -> String {
+    // Windows doubles the CR when a program writes CRLF in text mode.
+    for end in ["\r\r\n", "\r\n", "\r"] {
+        if text.contains(end) {
+            text = text.replace(end, "\n");
+        }
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TEXT: &str = "a\nKöln \u{fffd}\n\n𝄞\n";
+
+    fn utf16(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(unit).collect()
+    }
+
+    #[test]
+    fn marks_and_line_ends_give_the_same_text() {
+        for end in ["\n", "\r\n", "\r", "\r\r\n"] {
+            let plain = TEXT.replace('\n', end);
+            let marked = format!("\u{feff}{plain}");
+            for bytes in [
+                utf16(&marked, u16::to_le_bytes),
+                utf16(&marked, u16::to_be_bytes),
+                format!("{plain}\u{1a}").into_bytes(),
+                marked.into_bytes(),
+                plain.into_bytes(),
+            ] {
+                assert_eq!(decode(&bytes).unwrap(), TEXT, "{bytes:?}");
+            }
+        }
+        assert_eq!(decode(b"").unwrap(), "");
+    }
+
+    #[test]
+    fn refusal_names_line_cause_and_remedy() {
+        let appended = [utf16("\u{feff}a\r\n", u16::to_le_bytes), b"b".into()].concat();
+        for (bytes, line, cause) in [
+            (b"\xef\xbf\xbd\r\n\rK\xf6ln".into(), 3, "not valid UTF-8"),
+            (b"a\n\xc3".into(), 2, "not valid UTF-8"),
+            (appended, 2, "not valid UTF-16LE"),
+            (utf16("a\nb", u16::to_le_bytes), 1, "UTF-16 without"),
+            (utf16(TEXT, u16::to_be_bytes), 1, "UTF-16 without"),
+        ] {
+            let error = decode(&bytes).unwrap_err().to_string();
+            assert!(error.starts_with(&format!("line {line}: ")), "{error}");
+            assert!(error.contains(cause), "{error}");
+            assert!(error.ends_with("save the file as UTF-8"), "{error}");
+        }
+    }
 }

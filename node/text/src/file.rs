@@ -19,9 +19,10 @@ pub const TABLE_BYTES_MAX: usize = 256 << 20;
 /// Wait for the writer of a named pipe after which the user learns why nothing happens.
 const NOTICE_DELAY: Duration = Duration::from_secs(3);
 
-/// Reads a key, a spec or settings as text, by [`decode`](crate::decode). Errors: as [`read`].
+/// Reads a key, a spec or settings as text. Errors: those of [`read`], or `InvalidData` with a
+/// [`DecodeError`](crate::DecodeError).
 pub fn read_document(path: &Path) -> io::Result<String> {
-    read(path, DOCUMENT_BYTES_MAX).map(|bytes| crate::decode(&bytes))
+    Ok(crate::decode(&read(path, DOCUMENT_BYTES_MAX)?)?)
 }
 
 /// Reads a whole file. Errors: those of [`open`], or `FileTooLarge`.

@@ -1,4 +1,4 @@
-//! Reads text files in the encodings that editors and spreadsheets use.
+//! Reads the input files as text.
 
 use std::{io, path::Path};
 
@@ -12,7 +12,7 @@ pub(crate) fn read(path: &Path) -> io::Result<String> {
     let streamed = if path == Path::new("-") {
         file::read_from(io::stdin(), TABLE_BYTES_MAX)
     } else if path.is_file() {
-        return decode(file::read(path, REGULAR_BYTES_MAX)?);
+        return decode(&file::read(path, REGULAR_BYTES_MAX)?);
     } else {
         file::read(path, TABLE_BYTES_MAX)
     };
@@ -20,24 +20,19 @@ pub(crate) fn read(path: &Path) -> io::Result<String> {
         Err(error) if error.kind() == io::ErrorKind::FileTooLarge => Err(io::Error::other(
             format!("{error}, or 2 GiB in a regular file"),
         )),
-        read => decode(read?),
+        read => decode(&read?),
     }
 }
 
-/// Errors: the bytes are a workbook, an archive, or large and binary.
-pub(crate) fn decode(bytes: Vec<u8>) -> io::Result<String> {
-    if let [b'P', b'K', 3, 4, ..] | [0xd0, 0xcf, 0x11, 0xe0, ..] | [0x1f, 0x8b, ..] = bytes[..] {
+/// Errors: the bytes are a workbook, an archive, or otherwise not text.
+pub(crate) fn decode(bytes: &[u8]) -> io::Result<String> {
+    if let [b'P', b'K', 3, 4, ..] | [0xd0, 0xcf, 0x11, 0xe0, ..] | [0x1f, 0x8b, ..] = bytes {
         let why = "it is a workbook or an archive, not text; save it as CSV, or unpack it";
         return Err(io::Error::new(io::ErrorKind::InvalidData, why));
     }
     // Decoding a disk image or a video would take several times its size.
-    if bytes.len() > TABLE_BYTES_MAX && bytes[..1 << 20].windows(2).any(|it| it == [0, 0]) {
+    if bytes.len() > TABLE_BYTES_MAX && bytes[..1 << 20].windows(2).any(|two| two == [0, 0]) {
         return Err(io::Error::other("it is binary data, not text"));
     }
-    Ok(match String::from_utf8(bytes) {
-        // Plain UTF-8 needs no copy.
-        Ok(text) if !text.starts_with('\u{feff}') && !text.contains('\0') => text,
-        Ok(text) => opus_text::decode(text.as_bytes()),
-        Err(error) => opus_text::decode(error.as_bytes()),
-    })
+    Ok(opus_text::decode(bytes)?)
 }
