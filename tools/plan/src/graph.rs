@@ -244,12 +244,12 @@ pub(crate) fn read(args: &GraphArgs) -> Result<FlowQuery, GraphError> {
         path: args.file.clone(),
         source,
     })?;
-    let file = serde_json::from_str(&text).map_err(|source| GraphError::NoGraph {
+    let (file, warnings) = unknown::parse(&text).map_err(|source| GraphError::NoGraph {
         path: args.file.clone(),
         source,
     })?;
     let query = query(file, args)?;
-    for warning in unknown::warnings(&text) {
+    for warning in warnings {
         opus_text::terminal::complain(&format!("opus-plan: {warning}"));
     }
     Ok(query)

@@ -63,6 +63,9 @@ pub(crate) enum SheetError {
     /// Both directions of a pair are blank.
     #[error("line {line}: value {value} is missing, and so is the opposite direction")]
     Blank { line: usize, value: usize },
+    /// A quote is not closed, which may have caused the other error.
+    #[error("line {line}: a quote is not closed; close or remove it ({other})")]
+    OpenQuote { line: usize, other: Box<Self> },
 }
 
 /// The rows of a sheet as they are written.
@@ -75,7 +78,7 @@ struct Rows {
 }
 
 impl Sheet {
-    /// Reads a sheet. Takes the text to free it early: a matrix may have 12,000 rows.
+    /// Reads a decoded sheet. Takes the text to free it early: a matrix may have 12,000 rows.
     pub(crate) fn parse(text: String) -> Result<Self, SheetError> {
         if let Ok(matrix) = Matrix::parse(&text) {
             let names = None;
@@ -84,7 +87,9 @@ impl Sheet {
         let [likely, others @ ..] = layout::separators(&text);
         let (layout, rows) = read(&text, likely).or_else(|error| {
             let mut results = others.into_iter().map(|other| read(&text, other));
-            results.find_map(Result::ok).ok_or(error)
+            results
+                .find_map(Result::ok)
+                .ok_or_else(|| with_open_quote(error, &text))
         })?;
         drop(text);
         let (names, columns) = match layout.header {
@@ -109,12 +114,7 @@ impl Sheet {
 }
 
 impl Rows {
-    fn push(
-        &mut self,
-        row: &Record<'_>,
-        layout: &Layout,
-        decimal: char,
-    ) -> Result<(), MatrixError> {
+    fn push(&mut self, row: &Record, layout: &Layout, decimal: char) -> Result<(), MatrixError> {
         let (line, expected) = (row.line, layout.nodes);
         for index in layout.left..row.cells.len().min(layout.left + expected) {
             let (cell, column) = (row.cell(index), index + 1);
@@ -172,9 +172,8 @@ impl Rows {
     }
 }
 
-fn read(text: &str, separator: char) -> Result<(Layout, Rows), SheetError> {
-    let records = Records::new(text, separator);
-    let layout = Layout::find(records.clone()).map_err(SheetError::NamesOrDelays)?;
+fn read(text: &str, separator: u8) -> Result<(Layout, Rows), SheetError> {
+    let layout = Layout::find(Records::new(text, separator)).map_err(SheetError::NamesOrDelays)?;
     let columns = layout.nodes;
     if columns > ROWS_MAX {
         return Err(MatrixError::TooMany(columns).into());
@@ -186,10 +185,14 @@ fn read(text: &str, separator: char) -> Result<(Layout, Rows), SheetError> {
             columns,
         });
     }
-    let records = records.skip(layout.top).take(columns + 1);
-    let decimal = decimal_mark(records.clone(), layout.left, separator)?;
+    let records = || {
+        Records::new(text, separator)
+            .skip(layout.top)
+            .take(columns + 1)
+    };
+    let decimal = decimal_mark(records(), layout.left, separator)?;
     let mut rows = Rows::default();
-    for record in records {
+    for record in records() {
         rows.push(&record, &layout, decimal)?;
     }
     match rows.lines.len() {
@@ -199,14 +202,24 @@ fn read(text: &str, separator: char) -> Result<(Layout, Rows), SheetError> {
     }
 }
 
+fn with_open_quote(error: SheetError, text: &str) -> SheetError {
+    match records::open_quote(text) {
+        Some(line) => SheetError::OpenQuote {
+            line,
+            other: Box::new(error),
+        },
+        None => error,
+    }
+}
+
 /// The decimal mark of the file, which decides what a cell like `1,234` means.
-fn decimal_mark<'a>(
-    records: impl Iterator<Item = Record<'a>>,
+fn decimal_mark(
+    records: impl Iterator<Item = Record>,
     left: usize,
-    separator: char,
+    separator: u8,
 ) -> Result<char, SheetError> {
     // Spreadsheets separate by semicolons where the comma is the decimal mark.
-    let usual = if separator == ';' { ',' } else { '.' };
+    let usual = if separator == b';' { ',' } else { '.' };
     let (mut unusual, mut has_usual, mut has_whole) = (None, false, false);
     for record in records {
         for cell in record.cells.iter().skip(left) {

@@ -22,7 +22,7 @@ fn asked(text: &str, options: &str) -> Result<FlowQuery, String> {
     let words = ["plan", "graph.json"].into_iter();
     let args = Options::try_parse_from(words.chain(options.split_whitespace()));
     let args = args.map_err(|error| error.to_string())?;
-    let file = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    let (file, _) = unknown::parse(text).map_err(|error| error.to_string())?;
     query(file, &args.graph).map_err(|error| error.to_string())
 }
 
@@ -71,6 +71,29 @@ fn options_override_graph_fields() {
         missing,
         "missing destination; set it in the graph or with --to"
     );
+}
+
+#[test]
+fn warns_once_for_each_kind_of_object() {
+    let text = GRAPH.replace("\"outage\"", "\"outages\"");
+    let (_, warnings) = unknown::parse::<File>(&text.replace("\"loss\"", "\"los\"")).unwrap();
+    let causes: Vec<_> = warnings
+        .iter()
+        .filter_map(|warning| warning.split(", which").next())
+        .collect();
+    assert_eq!(
+        causes,
+        [
+            "warning: a group has \"outages\"",
+            "warning: a link has \"los\", \"outages\"",
+            "warning: the graph has \"note\"",
+        ]
+    );
+}
+
+#[test]
+fn refuses_text_after_the_graph() {
+    assert!(refused("100.0}", "100.0} {}").contains("trailing characters at line 6"));
 }
 
 #[test]

@@ -1,92 +1,42 @@
 //! Warns about unknown fields in a graph, since a misspelt `loss` would silently mean no loss.
 
-#![expect(
-    clippy::zero_sized_map_values,
-    reason = "serde reads an object only into a map"
-)]
+use std::collections::{BTreeMap, BTreeSet};
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-};
+use serde::de::DeserializeOwned;
+use serde_ignored::Path;
 
-use serde::{
-    Deserialize, Deserializer,
-    de::{IgnoredAny, SeqAccess, Visitor},
-};
-
-const GRAPH: &[&str] = &[
-    "format",
-    "nodes",
-    "groups",
-    "links",
-    "source",
-    "destination",
-    "deadline_ms",
-];
-const GROUP: &[&str] = &["id", "outage"];
-const LINK: &[&str] = &[
-    "id", "from", "to", "delay_ms", "loss", "outage", "groups", "cost",
-];
-
-/// Maximum names reported per kind of object.
+/// Maximum names reported per kind of object. Overflow: later names are dropped.
 const NAMES_MAX: usize = 8;
 
-/// The field names of one object.
-type Fields = BTreeMap<String, IgnoredAny>;
+/// Characters of a name that a warning shows.
+const NAME_CHARS_MAX: usize = 40;
 
-/// The field names that occur in a graph's lists.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Lists {
-    #[serde(deserialize_with = "union")]
-    groups: Fields,
-    #[serde(deserialize_with = "union")]
-    links: Fields,
-}
-
-/// Returns one warning per kind of object with unknown fields. `text` must be a valid graph.
-pub(super) fn warnings(text: &str) -> Vec<String> {
-    let graph: Fields = serde_json::from_str(text).unwrap_or_default();
-    let lists: Lists = serde_json::from_str(text).unwrap_or_default();
-    let kinds = [
-        ("the graph", graph, GRAPH),
-        ("a group", lists.groups, GROUP),
-        ("a link", lists.links, LINK),
-    ];
-    let mut warnings = Vec::new();
-    for (what, fields, known) in kinds {
-        let unknown = fields.keys().filter(|name| !known.contains(&name.as_str()));
-        let quoted = |name: &String| format!("{:?}", name.chars().take(40).collect::<String>());
-        let names: BTreeSet<String> = unknown.take(NAMES_MAX).map(quoted).collect();
-        if !names.is_empty() {
-            let (names, known) = (Vec::from_iter(names).join(", "), known.join(", "));
-            warnings.push(format!(
-                "warning: {what} has {names}, which has no effect; known fields are {known}"
-            ));
-        }
-    }
-    warnings
-}
-
-/// Merges the objects of a list one by one, because a graph may have a million links.
-fn union<'de, D: Deserializer<'de>>(reader: D) -> Result<Fields, D::Error> {
-    struct Union;
-
-    impl<'de> Visitor<'de> for Union {
-        type Value = Fields;
-
-        fn expecting(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-            to.write_str("a list of objects")
-        }
-
-        fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Fields, A::Error> {
-            let mut all = Fields::new();
-            while let Some(fields) = list.next_element::<Fields>()? {
-                all.extend(fields);
+/// Parses a graph. Also returns one warning per kind of object with unknown fields.
+pub(super) fn parse<T: DeserializeOwned>(text: &str) -> serde_json::Result<(T, Vec<String>)> {
+    let mut unknown: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    let mut reader = serde_json::Deserializer::from_str(text);
+    let graph = serde_ignored::deserialize(&mut reader, |path| {
+        if let Path::Map { parent, key } = path {
+            let names = unknown.entry(kind(parent)).or_default();
+            if names.len() < NAMES_MAX {
+                let name: String = key.chars().take(NAME_CHARS_MAX).collect();
+                names.insert(format!("{name:?}"));
             }
-            Ok(all)
         }
+    })?;
+    reader.end()?;
+
+    let warnings = unknown.into_iter().map(|(kind, names)| {
+        let names = Vec::from_iter(names).join(", ");
+        format!("warning: {kind} has {names}, which has no effect; correct the name, or remove it")
+    });
+    Ok((graph, warnings.collect()))
+}
+
+fn kind(object: &Path<'_>) -> &'static str {
+    match object.to_string().split_once('.') {
+        Some(("links", _)) => "a link",
+        Some(("groups", _)) => "a group",
+        _ => "the graph",
     }
-    reader.deserialize_seq(Union)
 }

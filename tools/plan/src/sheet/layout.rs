@@ -7,7 +7,7 @@ use super::{
 };
 
 /// The separators, in the order that breaks ties.
-const SEPARATORS: [char; 4] = ['\t', ';', ',', SPACE];
+const SEPARATORS: [u8; 4] = [b'\t', b';', b',', SPACE];
 
 /// Rows that are examined to find the separator, and rows of text allowed above the values.
 const SAMPLE_ROWS: usize = 16;
@@ -31,12 +31,13 @@ pub(super) struct Layout {
 }
 
 /// The separators, beginning with the one that yields the most numbers and the least text.
-pub(super) fn separators(text: &str) -> [char; 4] {
-    let score = |&separator: &char| -> i64 {
+pub(super) fn separators(text: &str) -> [u8; 4] {
+    let score = |&separator: &u8| -> i64 {
         let rows = Records::new(text, separator).take(SAMPLE_ROWS);
-        let rows = rows.filter(|row| row.cells.iter().any(|it| is_number(it)));
-        let cells = rows.flat_map(|row| row.cells).filter(|it| !it.is_empty());
-        cells.map(|it| if is_number(&it) { -2 } else { 1 }).sum()
+        let rows: Vec<Record> = rows.filter(has_numbers).collect();
+        let cells = rows.iter().flat_map(|row| &row.cells);
+        let cells = cells.filter(|cell| !cell.is_empty());
+        cells.map(|cell| if is_number(cell) { -2 } else { 1 }).sum()
     };
     let mut separators = SEPARATORS;
     separators.sort_by_cached_key(score);
@@ -46,8 +47,7 @@ pub(super) fn separators(text: &str) -> [char; 4] {
 impl Layout {
     /// Errors: the line of a first row that may be either names or values.
     pub(super) fn find(records: Records<'_>) -> Result<Self, usize> {
-        let rows: Vec<Record<'_>> = records.take(SAMPLE_ROWS + 3).collect();
-        let has_numbers = |row: &Record<'_>| row.cells.iter().any(|it| is_number(it));
+        let rows: Vec<Record> = records.take(SAMPLE_ROWS + 3).collect();
         let mut top = rows.iter().position(has_numbers).unwrap_or(0);
         let indent = rows.iter().skip(top).map(Record::indent).min();
         let indent = indent.unwrap_or(0);
@@ -64,13 +64,13 @@ impl Layout {
         // Titles and units may stand around the names.
         let candidates = || above.iter().rev().filter(|row| row.width() > indent + 1);
         let is_corner = |cell: &str| cell.to_lowercase() == corner.to_lowercase();
-        let header = candidates().find(|row| row.cells.iter().any(|it| is_corner(it)));
+        let header = candidates().find(|row| row.cells.iter().any(is_corner));
         let header = header.filter(|_| !corner.is_empty());
         let header = header.or_else(|| candidates().next());
         let has_corner =
-            |row: &Record<'_>| row.cell(indent).is_empty() || is_corner(row.cell(indent + 1));
+            |row: &Record| row.cell(indent).is_empty() || is_corner(row.cell(indent + 1));
         // R writes no cell above the names of the rows.
-        let lacks_corner = |row: &Record<'_>| row.width() + 1 == indent + width;
+        let lacks_corner = |row: &Record| row.width() + 1 == indent + width;
         // Text above a number is an invalid value.
         let below = rows.get(top + 1).map_or("", |row| row.cell(indent));
         let is_name = !is_number(corner) && (header.is_some() || !is_number(below));
@@ -79,11 +79,8 @@ impl Layout {
         let left = indent + usize::from(has_labels);
         let header = header.map(|row| {
             let is_shifted = has_labels && lacks_corner(row) && !row.cell(indent).is_empty();
-            let cells = &row.cells[left - usize::from(is_shifted)..row.width()];
-            (
-                row.line,
-                cells.iter().map(|it| clean(it)).collect::<Vec<_>>(),
-            )
+            let cells = row.cells_from(left - usize::from(is_shifted));
+            (row.line, cells.into_iter().map(clean).collect::<Vec<_>>())
         });
         let values = (indent + width).saturating_sub(left);
         let named = header.as_ref().map_or(0, |(_, names)| names.len());
@@ -98,7 +95,7 @@ impl Layout {
 }
 
 /// Whether the first of `rows` holds names, although some of them are numbers.
-fn is_numbered_header(rows: &[Record<'_>], indent: usize) -> Result<bool, usize> {
+fn is_numbered_header(rows: &[Record], indent: usize) -> Result<bool, usize> {
     let [first, second, ..] = rows else {
         return Ok(false);
     };
@@ -107,7 +104,7 @@ fn is_numbered_header(rows: &[Record<'_>], indent: usize) -> Result<bool, usize>
         return Ok(false);
     }
     // A symmetric matrix that lacks its first value looks the same, so the numbers must decide.
-    let cells = &first.cells[(indent + 1).min(first.width())..first.width()];
+    let cells = first.cells_from(indent + 1);
     if cells.iter().any(|it| !is_number(it) && !is_blank(it)) {
         return Ok(true);
     }
@@ -126,9 +123,13 @@ fn is_numbered_header(rows: &[Record<'_>], indent: usize) -> Result<bool, usize>
 }
 
 /// Whether `row` is the first of a lower triangle without a diagonal: a name and no values.
-fn is_empty_first_row(header: &Record<'_>, row: &Record<'_>, indent: usize) -> bool {
+fn is_empty_first_row(header: &Record, row: &Record, indent: usize) -> bool {
     let mut values = row.cells.iter().skip(indent + 1);
-    row.cell(indent) == header.cell(indent + 1) && values.all(|it| is_blank(it))
+    row.cell(indent) == header.cell(indent + 1) && values.all(is_blank)
+}
+
+fn has_numbers(row: &Record) -> bool {
+    row.cells.iter().any(is_number)
 }
 
 /// Whether the cell is empty or a dash.

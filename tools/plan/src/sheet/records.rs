@@ -1,126 +1,87 @@
-//! Splits text into rows of cells, with quotes as in RFC 4180.
+//! The rows of a sheet, which `csv` splits into cells.
 
-use std::borrow::Cow;
+use std::{
+    io::{self, BufRead as _, Cursor, Read},
+    str::Lines,
+};
 
+use csv::{Reader, ReaderBuilder, StringRecord};
 use opus_model::matrix::ROWS_MAX;
 
 /// The separator that stands for any run of spaces and tabs.
-pub(super) const SPACE: char = ' ';
+pub(super) const SPACE: u8 = b' ';
 
-/// Cells kept of one row: enough to notice that it is too long. Overflow: the rest is dropped.
-const CELLS_MAX: usize = 2 * ROWS_MAX;
+/// Parts between separators that are kept of one line; a quoted name may have several. Overflow:
+/// the rest is dropped.
+const PARTS_MAX: usize = 16 * ROWS_MAX;
 
 /// A row with at least one cell that is not empty.
-#[derive(Clone, Debug)]
-pub(super) struct Record<'a> {
+#[derive(Debug)]
+pub(super) struct Record {
     /// Its first line in the file, from 1.
     pub(super) line: usize,
     /// Cells without quotes and surrounding space.
-    pub(super) cells: Vec<Cow<'a, str>>,
+    pub(super) cells: StringRecord,
 }
 
-impl Record<'_> {
+impl Record {
     /// The cell at `index`; empty beyond the end.
     pub(super) fn cell(&self, index: usize) -> &str {
-        self.cells.get(index).map_or("", |cell| cell)
+        self.cells.get(index).unwrap_or_default()
+    }
+
+    /// The cells from `start` to the last one that is not empty.
+    pub(super) fn cells_from(&self, start: usize) -> Vec<&str> {
+        self.cells.iter().take(self.width()).skip(start).collect()
     }
 
     /// Number of cells up to the last one that is not empty.
     pub(super) fn width(&self) -> usize {
-        let last = self.cells.iter().rposition(|cell| !cell.is_empty());
-        last.map_or(0, |last| last + 1)
+        let empty = self.cells.iter().rev().take_while(|cell| cell.is_empty());
+        self.cells.len() - empty.count()
     }
 
     /// Number of empty cells at the start.
     pub(super) fn indent(&self) -> usize {
-        self.cells.iter().take_while(|it| it.is_empty()).count()
+        self.cells.iter().take_while(|cell| cell.is_empty()).count()
     }
 }
 
-/// The rows of a text, without blank rows, `#` comments and Excel's `sep=` line.
-#[derive(Clone, Debug)]
-pub(super) struct Records<'a> {
-    rest: &'a str,
-    separator: char,
-    line: usize,
-}
+/// The rows of a decoded text, without blank rows, `#` comments and Excel's `sep=` line.
+#[derive(Debug)]
+pub(super) struct Records<'a>(Reader<Unpadded<'a>>);
 
 impl<'a> Records<'a> {
-    pub(super) const fn new(text: &'a str, separator: char) -> Self {
-        Self {
-            rest: text,
+    pub(super) fn new(text: &'a str, separator: u8) -> Self {
+        let lines = Unpadded {
+            lines: text.lines(),
             separator,
-            line: 1,
-        }
-    }
-
-    fn separates(&self, letter: char) -> bool {
-        letter == self.separator || (self.separator == SPACE && letter == '\t')
-    }
-
-    /// Takes the cells up to the end of the line, and the line end.
-    fn row(&mut self) -> Vec<Cow<'a, str>> {
-        let mut cells = Vec::new();
-        loop {
-            let (cell, is_quoted) = self.next_cell();
-            let is_padding = self.separator == SPACE && cell.is_empty() && !is_quoted;
-            if cells.len() < CELLS_MAX && !is_padding {
-                cells.push(cell);
-            }
-            match self.rest.strip_prefix(|letter| self.separates(letter)) {
-                Some(rest) => self.rest = rest,
-                None => break,
-            }
-        }
-        self.end_line();
-        cells
-    }
-
-    fn next_cell(&mut self) -> (Cow<'a, str>, bool) {
-        let quoted = self.quoted();
-        let is_end = |letter| matches!(letter, '\n' | '\r') || self.separates(letter);
-        let end = self.rest.find(is_end).unwrap_or(self.rest.len());
-        let (plain, rest) = self.rest.split_at(end);
-        self.rest = rest;
-        match quoted {
-            Some(text) => (trim(&(text + plain)).to_owned().into(), true),
-            None => (trim(plain).into(), false),
-        }
-    }
-
-    /// Takes a text in quotes, if one begins here and ends anywhere.
-    fn quoted(&mut self) -> Option<String> {
-        let body = self.rest.trim_start_matches(' ').strip_prefix('"')?;
-        let mut end = body.find('"')?;
-        while body[end + 1..].starts_with('"') {
-            end += 2 + body[end + 2..].find('"')?;
-        }
-        self.line += body[..end].matches('\n').count();
-        self.rest = &body[end + 1..];
-        Some(body[..end].replace("\"\"", "\""))
-    }
-
-    fn end_line(&mut self) {
-        let end = self.rest.find(['\n', '\r']).unwrap_or(self.rest.len());
-        let rest = &self.rest[end..];
-        let rest = rest.strip_prefix('\r').unwrap_or(rest);
-        self.rest = rest.strip_prefix('\n').unwrap_or(rest);
-        self.line += 1;
+            current: Cursor::default(),
+            has_ended: false,
+        };
+        let reader = ReaderBuilder::new()
+            .delimiter(separator)
+            .comment(Some(b'#'))
+            .has_headers(false)
+            .flexible(true)
+            .from_reader(lines);
+        Self(reader)
     }
 }
 
-impl<'a> Iterator for Records<'a> {
-    type Item = Record<'a>;
+impl Iterator for Records<'_> {
+    type Item = Record;
 
-    fn next(&mut self) -> Option<Record<'a>> {
-        while !self.rest.is_empty() {
-            let (line, start) = (self.line, self.rest.trim_start_matches([' ', '\t']));
-            if ["#", "```", "sep="].iter().any(|it| start.starts_with(it)) {
-                self.end_line();
-                continue;
-            }
-            let cells = self.row();
-            if cells.iter().any(|cell| !cell.is_empty()) {
+    fn next(&mut self) -> Option<Record> {
+        let mut row = StringRecord::new();
+        while self.0.read_record(&mut row).expect("the text is UTF-8") {
+            // The position of the row itself precedes the blank lines and comments above it.
+            let next_line = usize::try_from(self.0.position().line()).unwrap_or(usize::MAX);
+            let breaks = row.as_slice().matches('\n').count();
+            // Only an open quote reads to the end, and takes the last line end into its cell.
+            let line = next_line - breaks - usize::from(!self.0.get_ref().has_ended);
+            let cells: StringRecord = row.iter().map(trim).collect();
+            if !cells.as_slice().is_empty() {
                 return Some(Record { line, cells });
             }
         }
@@ -128,7 +89,71 @@ impl<'a> Iterator for Records<'a> {
     }
 }
 
+/// The line of a quote that no other follows. `csv` reads the rest of the file into its cell.
+pub(super) fn open_quote(text: &str) -> Option<usize> {
+    let mut open = None;
+    for (line, number) in text.lines().zip(1..) {
+        if !line.matches('"').count().is_multiple_of(2) {
+            open = open.xor(Some(number));
+        }
+    }
+    open
+}
+
+/// Lines without the padding that people type, which `csv` would take for content.
+#[derive(Debug)]
+struct Unpadded<'a> {
+    lines: Lines<'a>,
+    separator: u8,
+    current: Cursor<String>,
+    has_ended: bool,
+}
+
+impl Read for Unpadded<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.current.fill_buf()?.is_empty() {
+            match self.lines.next() {
+                Some(line) => self.current = Cursor::new(unpadded(line, self.separator) + "\n"),
+                None => self.has_ended = true,
+            }
+        }
+        self.current.read(buffer)
+    }
+}
+
+fn unpadded(line: &str, separator: u8) -> String {
+    let start = line.trim_start_matches([' ', '\t']);
+    if start.starts_with('#') {
+        return start.to_owned();
+    }
+    if start.starts_with("```") || start.starts_with("sep=") {
+        return format!("#{start}");
+    }
+
+    let mark = char::from(separator);
+    let parts: Vec<&str> = if separator == SPACE {
+        let words = line.split([' ', '\t']);
+        let words = words.filter(|word| !trim(word).is_empty());
+        words.take(PARTS_MAX).collect()
+    } else {
+        line.split(mark).map(unindented).take(PARTS_MAX).collect()
+    };
+    parts.join(&mark.to_string())
+}
+
+/// Drops the spaces before an opening quote. Two quotes before text are one within a quoted cell.
+fn unindented(part: &str) -> &str {
+    let bare = part.trim_start_matches(' ');
+    let is_escape = bare.starts_with("\"\"") && bare.trim_end() != "\"\"";
+    if bare.starts_with('"') && !is_escape {
+        bare
+    } else {
+        part
+    }
+}
+
 fn trim(cell: &str) -> &str {
-    let is_invisible = |it| matches!(it, '\u{200b}' | '\u{feff}');
-    cell.trim_matches(|it: char| it.is_whitespace() || it.is_control() || is_invisible(it))
+    cell.trim_matches(|letter: char| {
+        letter.is_whitespace() || letter.is_control() || matches!(letter, '\u{200b}' | '\u{feff}')
+    })
 }

@@ -8,7 +8,7 @@ const NAMED: &str =
     "site,Köln,New York,C\nKöln,0,1200.5,20\nNew York,1200.5,0,1.125\nC,20,1.125,0\n";
 
 fn parse(text: &str) -> Result<Sheet, String> {
-    Sheet::parse(text.to_owned()).map_err(|error| error.to_string())
+    Sheet::parse(decode(text.as_bytes()).unwrap()).map_err(|error| error.to_string())
 }
 
 fn sheet(names: &[&str]) -> Sheet {
@@ -52,6 +52,12 @@ fn takes_names_from_first_row_or_column() {
         NAMED.replace(',', ";").replace('.', ","),
         NAMED.replace("New York", "\"New York\"").replace(',', "  "),
         NAMED.replace("New York", "\"New\nYork\""),
+        NAMED.replace("New York", "\"New York\"").replace(',', ", "),
+        NAMED
+            .replace("New York", "\"New York\"")
+            .replace("site", "\"\"")
+            .replace(',', " \t"),
+        format!("```csv\n  # a,\"b\n\"Delays\n# of probes\"\n{NAMED}```"),
         format!(
             "RTT, measured\n\n{}",
             NAMED.replace("C\n", "C\n,ms,ms,ms\n")
@@ -71,6 +77,14 @@ fn takes_names_from_first_row_or_column() {
 }
 
 #[test]
+fn quoted_name_keeps_separators_and_quotes() {
+    let text = NAMED
+        .replace(',', ", ")
+        .replace("New York", "\"a, \"\"b\"\", c\"");
+    assert_eq!(parse(&text), Ok(sheet(&["Köln", "a, \"b\", c", "C"])));
+}
+
+#[test]
 fn numbers_and_addresses_can_be_names() {
     for names in [["0", "1", "2"], ["10.0.0.1", "192.168.100.200", "7"]] {
         for corner in ["", "id"] {
@@ -84,19 +98,24 @@ fn numbers_and_addresses_can_be_names() {
 }
 
 #[test]
-fn decodes_utf16_and_latin1() {
+fn decodes_marked_utf16_and_refuses_other_encodings() {
     let marked = format!("\u{feff}{NAMED}");
-    let encodings: [Vec<u8>; 5] = [
+    let encodings: [Vec<u8>; 3] = [
         marked.clone().into_bytes(),
         marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-        NAMED.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-        NAMED.chars().map(|it| u8::try_from(it).unwrap()).collect(),
     ];
     for bytes in encodings {
-        assert_eq!(decode(bytes).unwrap(), NAMED);
+        assert_eq!(decode(&bytes).unwrap(), NAMED);
     }
-    let workbook = decode(b"PK\x03\x04".to_vec()).unwrap_err();
+
+    let unmarked: Vec<u8> = NAMED.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [&unmarked[..], b"site,K\xf6ln"] {
+        let error = decode(bytes).unwrap_err().to_string();
+        assert!(error.starts_with("line 1: ") && error.ends_with("as UTF-8"));
+    }
+
+    let workbook = decode(b"PK\x03\x04").unwrap_err();
     assert!(workbook.to_string().contains("save it as CSV"));
 }
 
@@ -130,6 +149,11 @@ fn refusals_name_the_cause() {
             "line 2, column 3: \"n/a\" is not a number",
         ),
         (",A,B\nA,0,\nB,,0", "line 2: value 2 is missing"),
+        (
+            "# a\n,A,\"B\nb\"\n\n# b\nA,0,1\n\"B\nb\n\",x,0",
+            "line 7, column 2",
+        ),
+        (",A,B\nA,0,1\n\"B,1,0", "line 3: a quote is not closed"),
         ("0;1\r\n\r\n-1;0", "line 3, column 1: a delay is negative"),
         (
             "0,1,2\n1,0\n2,3,0",
