@@ -1,12 +1,11 @@
 //! A bounded cache of verified pieces, of compressed forms, and of releases.
 
 use std::{
-    collections::BTreeMap,
     fs::File,
+    hash::RandomState,
     io::{self, Write as _},
-    mem,
     sync::{
-        Arc, LazyLock, Mutex, MutexGuard,
+        Arc, LazyLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
@@ -19,8 +18,9 @@ use opus_fetch::{
     Digest,
     manifest::{ListedFile, PIECE_BYTES},
 };
+use quick_cache::{OptionsBuilder, Weighter, sync::DefaultLifecycle};
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, watch},
+    sync::{OwnedSemaphorePermit, Semaphore},
     task::spawn_blocking,
 };
 
@@ -83,7 +83,7 @@ struct Shelves {
     sites: AtomicU64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Coding {
     Identity,
     /// Deflate blocks that end at a byte boundary, so that pieces join into one gzip member.
@@ -195,19 +195,32 @@ impl Cache {
     }
 }
 
+/// `None` reports a failed load to the requests that wait for it, and is never stored.
+type Loaded<T> = Option<Arc<T>>;
+
 #[derive(Debug)]
-struct Shelf<T>(Mutex<Generations<T>>);
+struct Shelf<T>(quick_cache::sync::Cache<CacheKey, Loaded<T>, EntryBytes<T>, RandomState>);
 
 impl<T> Shelf<T> {
-    const fn new(bytes_max: usize, size_of: fn(&T) -> usize) -> Self {
-        Self(Mutex::new(Generations {
-            young: BTreeMap::new(),
-            old: BTreeMap::new(),
-            readers: BTreeMap::new(),
-            young_bytes: 0,
-            young_bytes_max: bytes_max / 2,
+    fn new(bytes_max: usize, size_of: fn(&T) -> usize) -> Self {
+        // Each shard would admit only entries that fit its part of the shelf. Half of the shelf is
+        // for new entries, since a response requests its piece again for each frame.
+        let options = OptionsBuilder::new()
+            .shards(1)
+            .hot_allocation(0.5)
+            .weight_capacity(bytes_max as u64)
+            .build()
+            .expect("the capacity is set");
+        let weighter = EntryBytes {
             size_of,
-        }))
+            bytes_max: bytes_max / 2,
+        };
+        Self(quick_cache::sync::Cache::with_options(
+            options,
+            weighter,
+            RandomState::new(),
+            DefaultLifecycle::default(),
+        ))
     }
 
     async fn get<F: Future<Output = io::Result<T>>>(
@@ -215,73 +228,58 @@ impl<T> Shelf<T> {
         key: CacheKey,
         load: impl FnOnce() -> F,
     ) -> io::Result<Arc<T>> {
-        if let Some(entry) = self.lock().get(key) {
+        if let Some(Some(entry)) = self.0.get(&key) {
             return Ok(entry);
         }
         // The box keeps the future of a cache hit small.
         Box::pin(self.load(key, load)).await
     }
 
+    /// A crowd waits for the first reader. If that one fails, all try at once: taking turns would
+    /// add up their timeouts.
     async fn load<F: Future<Output = io::Result<T>>>(
         &self,
         key: CacheKey,
         load: impl FnOnce() -> F,
     ) -> io::Result<Arc<T>> {
-        // A crowd waits for the first reader. If that one fails, each tries by itself.
-        let (_reading, own) = watch::channel(());
-        let mut first = self.lock().first_reader(key, own.clone());
-        if !first.same_channel(&own) {
-            first.changed().await.ok();
-            if let Some(entry) = self.lock().get(key) {
-                return Ok(entry);
-            }
+        let first_reader = match self.0.get_value_or_guard_async(&key).await {
+            Ok(Some(entry)) => return Ok(entry),
+            Ok(None) => None,
+            Err(guard) => Some(guard),
+        };
+
+        let result = load().await.map(Arc::new);
+        let loaded = result.as_ref().ok().map(Arc::clone);
+        match first_reader {
+            // It fails only if another reader has stored the entry.
+            Some(guard) => drop(guard.insert(loaded)),
+            None if loaded.is_some() => self.0.insert(key, loaded),
+            None => {}
         }
-
-        let entry = Arc::new(load().await?);
-        self.lock().insert(key, Arc::clone(&entry));
-        Ok(entry)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Generations<T>> {
-        self.0.lock().expect("no holder of this lock panics")
+        result
     }
 }
 
-/// Approximates LRU: a full young generation replaces the old one, and a hit makes an entry young.
+/// The weight of an entry.
 #[derive(Debug)]
-struct Generations<T> {
-    young: BTreeMap<CacheKey, Arc<T>>,
-    old: BTreeMap<CacheKey, Arc<T>>,
-    /// Each channel closes when its read ends. Bounded by the concurrent requests.
-    readers: BTreeMap<CacheKey, watch::Receiver<()>>,
-    young_bytes: usize,
-    young_bytes_max: usize,
+struct EntryBytes<T> {
     size_of: fn(&T) -> usize,
+    /// The most that the shelf admits. A larger entry counts as this, so a shelf holds at most two.
+    /// Otherwise each request to a site with many files would parse its manifest.
+    bytes_max: usize,
 }
 
-impl<T> Generations<T> {
-    fn get(&mut self, key: CacheKey) -> Option<Arc<T>> {
-        if let Some(entry) = self.young.get(&key) {
-            return Some(Arc::clone(entry));
-        }
-        let entry = self.old.remove(&key)?;
-        self.insert(key, Arc::clone(&entry));
-        Some(entry)
+impl<T> Clone for EntryBytes<T> {
+    fn clone(&self) -> Self {
+        Self { ..*self }
     }
+}
 
-    fn first_reader(&mut self, key: CacheKey, own: watch::Receiver<()>) -> watch::Receiver<()> {
-        self.readers
-            .retain(|_, reader| reader.has_changed().is_ok());
-        self.readers.entry(key).or_insert(own).clone()
-    }
-
-    fn insert(&mut self, key: CacheKey, entry: Arc<T>) {
-        if self.young_bytes >= self.young_bytes_max {
-            self.old = mem::take(&mut self.young);
-            self.young_bytes = 0;
-        }
-        self.young_bytes += (self.size_of)(&entry) + ENTRY_BYTES;
-        self.young.insert(key, entry);
+impl<T> Weighter<CacheKey, Loaded<T>> for EntryBytes<T> {
+    fn weight(&self, _: &CacheKey, loaded: &Loaded<T>) -> u64 {
+        loaded.as_deref().map_or(u64::MAX, |entry| {
+            ((self.size_of)(entry) + ENTRY_BYTES).min(self.bytes_max) as u64
+        })
     }
 }
 
@@ -320,3 +318,6 @@ async fn encode(original: Bytes, coding: Coding) -> io::Result<CodedPiece> {
     })
     .await?
 }
+
+#[cfg(test)]
+mod tests;
