@@ -33,6 +33,12 @@ const LINE_LENGTH: Rule = Rule {
     fix: "break the line; a string continues after `\\` at its end",
 };
 
+const SYNTAX: Rule = Rule {
+    name: "syntax",
+    why: "the other rules find no paths in a file that cannot be split into tokens",
+    fix: "close the string, comment or bracket",
+};
+
 const EMPTY: Rule = Rule {
     name: "empty-room",
     why: "an empty file or crate misleads readers",
@@ -76,7 +82,9 @@ fn check_rust(file: &str, text: &str) -> Vec<Finding> {
         let what = "the file does not begin with `//!`";
         findings.push(Finding::new(file, 1, &MODULE_DOC, what));
     }
-    if !lex::has_code(text) {
+    if let Some(line) = lex::invalid_line(text) {
+        findings.push(Finding::new(file, line, &SYNTAX, "the file is not Rust"));
+    } else if !lex::has_code(text) {
         findings.push(Finding::new(file, 0, &EMPTY, "the file holds no code"));
     }
     let lines = text.lines().count();

@@ -1,8 +1,10 @@
-//! A minimal Rust lexer that extracts paths with line numbers, skipping comments and literals.
+//! Extracts the paths of a Rust file with their lines, also in macros, from its tokens.
 //!
 //! `use` trees are expanded, so `use std::{fs, net::IpAddr as Ip};` gives `std::fs` and
 //! `std::net::IpAddr`. Elsewhere a path is a sequence of names joined by `::`, or a single name or
 //! keyword.
+
+use proc_macro2::{Delimiter, Ident, Spacing, TokenStream, TokenTree};
 
 /// A path as the source names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,221 +26,110 @@ impl Path {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Token {
-    Name(String),
-    Colons,
-    Other(char),
+/// The line at which the source stops being Rust's tokens, if it does.
+pub(super) fn invalid_line(source: &str) -> Option<usize> {
+    let error = source.parse::<TokenStream>().err()?;
+    Some(error.span().start().line)
 }
 
 /// Whether there is anything but comments and white space.
 pub(super) fn has_code(source: &str) -> bool {
-    !tokens(source).is_empty()
+    !paths(source).is_empty()
 }
 
-/// All paths of a source file, in order.
+/// All paths of a source file, in order. A file with an [`invalid_line`] has none.
 pub(super) fn paths(source: &str) -> Vec<Path> {
-    let tokens = tokens(source);
     let mut paths = Vec::new();
-    let mut at = 0;
-    while let Some((token, line)) = tokens.get(at) {
-        match token {
-            Token::Name(name) if name == "use" => {
-                at = use_tree(&tokens, at + 1, &[], &mut paths);
-            }
-            Token::Name(_) => {
-                let (parts, next) = joined(&tokens, at);
-                paths.push(Path {
-                    line: *line,
-                    parts,
-                    imported: false,
-                });
-                at = next;
-            }
-            Token::Colons | Token::Other(_) => at += 1,
-        }
-    }
+    collect(source.parse().unwrap_or_default(), &mut paths);
     paths
 }
 
-/// Parses `a::b::c` at `at`, and returns its parts and the next index.
-fn joined(tokens: &[(Token, usize)], mut at: usize) -> (Vec<String>, usize) {
-    let mut parts = Vec::new();
-    while let Some((Token::Name(name), _)) = tokens.get(at) {
-        parts.push(name.clone());
-        at += 1;
-        let colons = matches!(tokens.get(at), Some((Token::Colons, _)));
-        if !colons || !matches!(tokens.get(at + 1), Some((Token::Name(_), _))) {
-            break;
-        }
-        at += 1;
+fn collect(stream: TokenStream, paths: &mut Vec<Path>) {
+    let tokens = Vec::from_iter(stream);
+    let mut rest = &tokens[..];
+    while let [first, others @ ..] = rest {
+        rest = match (first, others) {
+            (TokenTree::Ident(name), _) if name == "use" => use_tree(others, Vec::new(), paths),
+            // A doc comment arrives as the attribute `doc = ".."`.
+            (TokenTree::Ident(name), [_, TokenTree::Literal(_)]) if name == "doc" => &[],
+            (TokenTree::Ident(name), _) => joined(name, others, paths),
+            (TokenTree::Group(group), _) => {
+                collect(group.stream(), paths);
+                others
+            }
+            (TokenTree::Punct(_) | TokenTree::Literal(_), _) => others,
+        };
     }
-    (parts, at)
 }
 
-/// Parses one `use` tree at `at` below `prefix`, and returns the index of its terminating token.
-fn use_tree(
-    tokens: &[(Token, usize)],
-    mut at: usize,
-    prefix: &[String],
+/// Adds the path `first::b::c`, and returns the tokens after it.
+fn joined<'a>(first: &Ident, mut rest: &'a [TokenTree], paths: &mut Vec<Path>) -> &'a [TokenTree] {
+    use TokenTree::Punct;
+
+    let mut parts = vec![unraw(first)];
+    while let [Punct(one), Punct(two), TokenTree::Ident(name), others @ ..] = rest
+        && (one.as_char(), one.spacing(), two.as_char()) == (':', Spacing::Joint, ':')
+    {
+        parts.push(unraw(name));
+        rest = others;
+    }
+
+    paths.push(Path {
+        line: first.span().start().line,
+        parts,
+        imported: false,
+    });
+    rest
+}
+
+/// Adds the paths of one `use` tree below `parts`, and returns the tokens after it.
+fn use_tree<'a>(
+    mut rest: &'a [TokenTree],
+    mut parts: Vec<String>,
     paths: &mut Vec<Path>,
-) -> usize {
-    let mut parts = prefix.to_vec();
-    let mut line = tokens.get(at).map_or(0, |(_, line)| *line);
-    while let Some((token, here)) = tokens.get(at) {
-        match token {
-            Token::Name(name) if name == "as" => at += 2,
-            Token::Name(name) => {
-                line = *here;
-                parts.push(name.clone());
-                at += 1;
+) -> &'a [TokenTree] {
+    let mut line = None;
+    while let [first, others @ ..] = rest {
+        rest = match first {
+            TokenTree::Ident(name) if name == "as" => others.get(1..).unwrap_or_default(),
+            TokenTree::Punct(mark) if mark.as_char() == ':' => others,
+            TokenTree::Ident(name) => {
+                line = Some(name.span().start().line);
+                parts.push(unraw(name));
+                others
             }
-            Token::Colons => at += 1,
-            Token::Other('*') => {
+            TokenTree::Punct(mark) if mark.as_char() == '*' => {
+                line = Some(mark.span().start().line);
                 parts.push("*".to_owned());
-                at += 1;
+                others
             }
-            Token::Other('{') => {
-                at += 1;
-                while !matches!(tokens.get(at), None | Some((Token::Other('}'), _))) {
-                    at = use_tree(tokens, at, &parts, paths);
-                    if matches!(tokens.get(at), Some((Token::Other(','), _))) {
-                        at += 1;
-                    } else {
-                        break;
-                    }
+            TokenTree::Group(group) if group.delimiter() == Delimiter::Brace => {
+                for branch in Vec::from_iter(group.stream()).split(is_comma) {
+                    use_tree(branch, parts.clone(), paths);
                 }
-                return at + 1;
+                return others;
             }
-            Token::Other(_) => break,
-        }
+            TokenTree::Group(_) | TokenTree::Punct(_) | TokenTree::Literal(_) => break,
+        };
     }
-    if parts.last().is_some_and(|part| part == "self") {
-        parts.pop();
-    }
-    if !parts.is_empty() {
+
+    parts.pop_if(|part| part == "self");
+    if let Some(line) = line {
         paths.push(Path {
             line,
             parts,
             imported: true,
         });
     }
-    at
+    rest
 }
 
-fn tokens(source: &str) -> Vec<(Token, usize)> {
-    let mut reader = PathReader {
-        rest: source,
-        line: 1,
-        tokens: Vec::new(),
-    };
-    while reader.step() {}
-    reader.tokens
+fn is_comma(token: &TokenTree) -> bool {
+    matches!(token, TokenTree::Punct(mark) if mark.as_char() == ',')
 }
 
-struct PathReader<'a> {
-    rest: &'a str,
-    line: usize,
-    tokens: Vec<(Token, usize)>,
-}
-
-impl PathReader<'_> {
-    /// Reads one token, comment or literal; false at the end.
-    fn step(&mut self) -> bool {
-        let Some(first) = self.rest.chars().next() else {
-            return false;
-        };
-        let rest = self.rest;
-        if rest.starts_with("//") {
-            self.skip(rest.find('\n').unwrap_or(rest.len()));
-        } else if rest.starts_with("/*") {
-            self.skip(block_comment(rest));
-        } else if let Some(length) = literal(rest) {
-            self.tokens.push((Token::Other('"'), self.line));
-            self.skip(length);
-        } else if first == '_' || first.is_alphanumeric() {
-            let rest = rest.strip_prefix("r#").unwrap_or(rest);
-            let length = rest.find(|c: char| c != '_' && !c.is_alphanumeric());
-            let name = &rest[..length.unwrap_or(rest.len())];
-            self.tokens.push((Token::Name(name.to_owned()), self.line));
-            self.skip(self.rest.len() - rest.len() + name.len());
-        } else if rest.starts_with("::") {
-            self.tokens.push((Token::Colons, self.line));
-            self.skip(2);
-        } else {
-            if !first.is_whitespace() {
-                self.tokens.push((Token::Other(first), self.line));
-            }
-            self.skip(first.len_utf8());
-        }
-        true
-    }
-
-    fn skip(&mut self, bytes: usize) {
-        let (skipped, rest) = self.rest.split_at(bytes);
-        self.line += skipped.matches('\n').count();
-        self.rest = rest;
-    }
-}
-
-/// Length of the block comment at the start; they nest.
-fn block_comment(text: &str) -> usize {
-    let mut depth = 0_usize;
-    let mut at = 0;
-    while let Some(rest) = text.get(at..).filter(|rest| !rest.is_empty()) {
-        if rest.starts_with("/*") {
-            depth += 1;
-            at += 2;
-        } else if rest.starts_with("*/") {
-            depth -= 1;
-            at += 2;
-            if depth == 0 {
-                return at;
-            }
-        } else {
-            at += rest.chars().next().map_or(1, char::len_utf8);
-        }
-    }
-    text.len()
-}
-
-/// Length of the string or character literal at the start, if there is one.
-fn literal(text: &str) -> Option<usize> {
-    let body = text.strip_prefix(['b', 'c']).unwrap_or(text);
-    let prefix = text.len() - body.len();
-    if let Some(raw) = body.strip_prefix('r') {
-        let hashes = raw.len() - raw.trim_start_matches('#').len();
-        if let Some(inner) = raw[hashes..].strip_prefix('"') {
-            let end = format!("\"{}", "#".repeat(hashes));
-            let length = inner.find(&end).map_or(inner.len(), |at| at + end.len());
-            return Some(prefix + 1 + hashes + 1 + length);
-        }
-    }
-    if body.starts_with('"') {
-        return Some(prefix + quoted(body, '"'));
-    }
-    // `'a'` is a character, `'a` a lifetime.
-    let mut chars = body.strip_prefix('\'')?.chars();
-    let first = chars.next()?;
-    if first == '\\' || chars.next() == Some('\'') {
-        return Some(prefix + quoted(body, '\''));
-    }
-    None
-}
-
-/// Length of the literal that starts and ends with `quote`, with backslash escapes.
-fn quoted(text: &str, quote: char) -> usize {
-    let mut escaped = false;
-    for (at, c) in text.char_indices().skip(1) {
-        if escaped {
-            escaped = false;
-        } else if c == '\\' {
-            escaped = true;
-        } else if c == quote {
-            return at + c.len_utf8();
-        }
-    }
-    text.len()
+fn unraw(name: &Ident) -> String {
+    name.to_string().trim_start_matches("r#").to_owned()
 }
 
 #[cfg(test)]
@@ -296,6 +187,18 @@ mod tests {
         }
         assert!(seen.contains(&"end::of".to_owned()), "{seen:?}");
         assert!(seen.contains(&"static".to_owned()), "{seen:?}");
+    }
+
+    #[test]
+    fn finds_paths_in_macros_but_not_in_docs() {
+        let source = "/// std::fs\nm! { a: ::r#b::c => impl d + use<> }";
+        assert_eq!(spelled(source), ["m", "a", "b::c", "impl", "d"]);
+    }
+
+    #[test]
+    fn unclosed_string_is_reported_with_its_line() {
+        assert_eq!(invalid_line("fn f() {}\nconst A: &str = \"a;"), Some(2));
+        assert_eq!(invalid_line("fn f() {}"), None);
     }
 
     #[test]
