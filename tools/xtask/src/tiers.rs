@@ -1,208 +1,309 @@
 //! The test tiers beyond `cargo test` (docs/internals/testing.md).
 //!
-//! The reason in a test's `#[ignore]` states its tier and its needs. A tier runs its tests by name,
-//! and reports those whose needs the machine lacks.
+//! The reason in a test's `#[ignore]` states its tier and its needs. A tier runs the tests of all
+//! programs from one queue, and reports those whose needs the machine lacks.
 
+mod inputs;
+mod job;
 mod long;
+mod marks;
 mod needs;
 mod program;
+mod queue;
 mod reason;
+mod runner;
+mod scenarios;
 
 use std::{
-    fs,
+    cmp::Reverse,
+    env, fs,
     io::Write,
     path::{Path, PathBuf},
     thread,
+    time::Duration,
 };
 
-use anyhow::{Context, Result};
-use cargo_metadata::MetadataCommand;
-use clap::{Subcommand, ValueEnum};
+use anyhow::{Context, Result, ensure};
+use clap::{Args, Subcommand, ValueEnum};
 
 use self::{
+    job::{Job, JobResult},
     needs::Probes,
-    program::{ListedTest, TestProgram},
-    reason::Tier,
+    program::{Build, TestProgram},
+    queue::Class,
+    reason::{IgnoreReason, Tier},
+    runner::Runner,
+    scenarios::ScenarioCache,
 };
-use crate::steps::Steps;
+use crate::{steps::Steps, workspace};
 
-/// Each of these tests still starts several nodes, so the number stays small.
-const WAITING_TESTS_PER_CORE: usize = 2;
+/// Limit of a test of the system tier, times `OPUS_TIME_FACTOR`. The harness ends a test in
+/// namespaces after five minutes, with a better message.
+const TEST_LIMIT: Duration = Duration::from_mins(6);
+
+/// A background job may get no core while the other tests run, which takes about half of this.
+const BACKGROUND_LIMIT: Duration = Duration::from_mins(45);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TierArgs {
-    /// Run the tests that are slow, measure time, or need more than Rust and loopback
-    System {
-        /// Build nothing; use these JSON messages of `cargo test --profile dev --no-run`
-        #[arg(long, value_name = "FILE")]
-        built: Option<PathBuf>,
-        /// Run only one of the tier's two parts
-        #[arg(long)]
-        part: Option<TierPart>,
-    },
+    /// Run the scenarios, and the tests that are slow, measure time, or need more than loopback
+    System(SystemArgs),
     /// Run the long tests, full-size scenarios, fresh seeds, all namespace cases and the benches
     Long,
 }
 
+#[derive(Debug, Default, Args)]
+pub(crate) struct SystemArgs {
+    /// Run only those whose name, PROGRAM/TEST or scenario/NAME, contains one of these texts
+    filters: Vec<String>,
+    /// Build nothing; use these JSON messages of `cargo test --profile dev --no-run`
+    #[arg(long, value_name = "FILE")]
+    built: Option<PathBuf>,
+    /// Run only one of the tier's two parts
+    #[arg(long)]
+    part: Option<TierPart>,
+    /// Record the inputs of passed scenarios in this folder, and skip those that it has
+    #[arg(long, value_name = "DIR")]
+    marks: Option<PathBuf>,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum TierPart {
+enum TierPart {
     /// The tests that measure time, and need an idle machine
     Timed,
-    /// All other tests
+    /// All other tests, and the scenarios
     Untimed,
 }
 
-impl TierPart {
-    fn contains(self, test: &ListedTest) -> bool {
-        test.reason.measures_time == (self == Self::Timed)
+/// The selected tests of one tier.
+#[derive(Debug, Default)]
+struct TierTests {
+    jobs: Vec<Job>,
+    /// Each name is followed by the needs that the machine lacks.
+    not_run: Vec<String>,
+}
+
+impl SystemArgs {
+    fn selects(&self, name: &str, measures_time: bool) -> bool {
+        let is_in_part = |part| measures_time == (part == TierPart::Timed);
+        let is_named = self.filters.iter().any(|filter| name.contains(filter));
+        self.part.is_none_or(is_in_part) && (self.filters.is_empty() || is_named)
     }
 }
 
 /// Runs a tier. Returns whether everything passed that the machine can run.
 pub(crate) fn run(root: &Path, args: &TierArgs, out: &mut impl Write) -> Result<bool> {
-    let metadata = MetadataCommand::new().current_dir(root).no_deps().exec()?;
-    let (tier, part, messages) = match args {
-        TierArgs::System { built, part } => {
-            let messages = match built {
-                Some(file) => {
-                    fs::read(file).with_context(|| format!("cannot read {}", file.display()))?
-                }
-                // The test profile is not optimised.
-                None => program::build(root, "dev")?,
-            };
-            (Tier::System, *part, messages)
-        }
-        TierArgs::Long => (Tier::Long, None, program::build(root, "release")?),
+    match args {
+        TierArgs::System(args) => run_system(root, args, out),
+        TierArgs::Long => run_long(root, out),
+    }
+}
+
+fn run_system(root: &Path, args: &SystemArgs, out: &mut impl Write) -> Result<bool> {
+    let build = Build::parse(&match &args.built {
+        Some(file) => fs::read(file).with_context(|| format!("cannot read {}", file.display()))?,
+        // The test profile is not optimised.
+        None => program::build(root, "dev")?,
+    })?;
+    let mut probes = Probes::new(root);
+    let programs = build.test_programs(&workspace::metadata(root)?)?;
+    let tests = select(&programs, Tier::System, args, |need| probes.has(need))?;
+
+    let mut names = scenarios::names(root)?;
+    names.retain(|name| args.selects(&scenarios::job_name(name), false));
+    ensure!(
+        !(names.is_empty() && tests.jobs.is_empty() && tests.not_run.is_empty()),
+        "no test of the system tier matches {:?}; names have the form PROGRAM/TEST or scenario/NAME",
+        args.filters
+    );
+    let cache = match &args.marks {
+        Some(folder) => Some(ScenarioCache::skip(root, folder, &mut names)?),
+        None => None,
     };
 
-    let cores = thread::available_parallelism()?.get();
+    // Scenarios take longer than most tests, so they start first.
+    let mut jobs = Vec::new();
+    for name in &names {
+        jobs.push(scenarios::job(root, build.program(inputs::DRIVER)?, name));
+    }
+    jobs.extend(tests.jobs);
+
+    let runner = Runner {
+        cores: thread::available_parallelism()?.get(),
+        // A nice process can delay a node by milliseconds, whereas an idle one yields at once.
+        yielding: if probes.has("the idle class") {
+            &["chrt", "--idle", "0"]
+        } else {
+            &["nice", "-n", "19"]
+        },
+        limit: test_limit()?,
+        background_limit: BACKGROUND_LIMIT,
+    };
+    let results = runner.run(jobs, out)?;
+    runner::print_summary(&results, out)?;
+
+    let mut skipped = 0;
+    if let Some(cache) = cache {
+        cache.record(&results)?;
+        skipped = cache.print_skipped(out)?;
+    }
+    print_count(&results, &tests.not_run, skipped, out)
+}
+
+fn run_long(root: &Path, out: &mut impl Write) -> Result<bool> {
+    let metadata = workspace::metadata(root)?;
+    let programs = Build::parse(&program::build(root, "release")?)?.test_programs(&metadata)?;
     let mut probes = Probes::new(root);
+    let all = SystemArgs::default();
+    let tests = select(&programs, Tier::Long, &all, |need| probes.has(need))?;
+
+    let runner = Runner {
+        cores: thread::available_parallelism()?.get(),
+        yielding: &[],
+        limit: Duration::ZERO,
+        background_limit: Duration::ZERO,
+    };
+    let results = runner.run(tests.jobs, out)?;
+
     let mut steps = Steps::default();
-    let programs = TestProgram::all(&messages, &metadata.workspace_default_members)?;
-    let mut started = 0;
-    let mut not_run = Vec::new();
-    for program in &programs {
-        let mut tests = program.tests()?;
-        tests.retain(|test| part.is_none_or(|part| part.contains(test)));
+    long::run(root, metadata.target_directory.as_ref(), &mut steps, out)?;
 
-        let selection = select(tests, tier, |need| probes.has(need));
-        not_run.extend(
-            selection
-                .not_run
-                .iter()
-                .map(|test| format!("{} {test}", program.name)),
-        );
-
-        // Most long tests measure, so they run alone.
-        let threads = if tier == Tier::Long { 1 } else { cores };
-        for (tests, threads) in [
-            (selection.waiting, cores * WAITING_TESTS_PER_CORE),
-            (selection.working, threads),
-            (selection.measuring, 1),
-        ] {
-            if !tests.is_empty() {
-                let name = format!("{}: {} tests, {threads} at once", program.name, tests.len());
-                steps.run_command(out, &name, &mut program.command_for(&tests, threads))?;
-                started += tests.len();
-            }
-        }
-    }
-
-    if tier == Tier::Long {
-        long::run(root, metadata.target_directory.as_ref(), &mut steps, out)?;
-    }
-
-    let has_passed = steps.summary(out)?;
-    writeln!(
-        out,
-        "{started} tests ran; {} could not run on this machine",
-        not_run.len()
-    )?;
-    for test in not_run {
-        writeln!(out, "not run: {test}")?;
-    }
-    Ok(has_passed)
+    runner::print_summary(&results, out)?;
+    let have_steps_passed = steps.summary(out)?;
+    Ok(print_count(&results, &tests.not_run, 0, out)? && have_steps_passed)
 }
 
-/// The names of one program's tests in one tier.
-#[derive(Debug, Default)]
-struct TierTests {
-    /// Tests that only wait. They never run next to the others.
-    waiting: Vec<String>,
-    working: Vec<String>,
-    /// Tests that measure time. They run one at a time.
-    measuring: Vec<String>,
-    /// Each name is followed by the needs that the machine lacks.
-    not_run: Vec<String>,
-}
+fn select(
+    programs: &[TestProgram],
+    tier: Tier,
+    args: &SystemArgs,
+    mut has: impl FnMut(&str) -> bool,
+) -> Result<TierTests> {
+    let mut tests = Vec::new();
+    for program in programs {
+        tests.extend(program.tests()?.into_iter().map(|test| (program, test)));
+    }
+    // Tests that start other programs take longest.
+    tests.sort_by_key(|(_, test)| Reverse(test.reason.needs.len()));
 
-fn select(tests: Vec<ListedTest>, tier: Tier, mut has: impl FnMut(&str) -> bool) -> TierTests {
     let mut selection = TierTests::default();
-    for ListedTest { name, reason } in tests {
-        if reason.tier != Some(tier) {
+    for (program, test) in tests {
+        let job = program.job(&test.name, class(&test.reason, program.uses_clock));
+        if test.reason.tier != Some(tier) || !args.selects(&job.name, test.reason.measures_time) {
             continue;
         }
 
-        let mut missing = reason.needs;
+        let mut missing = test.reason.needs;
         missing.retain(|need| !has(need));
-        if !missing.is_empty() {
-            selection
-                .not_run
-                .push(format!("{name} (needs {})", missing.join(", ")));
-        } else if reason.measures_time {
-            selection.measuring.push(name);
-        } else if reason.only_waits {
-            selection.waiting.push(name);
+        if missing.is_empty() {
+            selection.jobs.push(job);
         } else {
-            selection.working.push(name);
+            let line = format!("{} (needs {})", job.name, missing.join(", "));
+            selection.not_run.push(line);
         }
     }
-    selection
+    Ok(selection)
+}
+
+fn class(reason: &IgnoreReason, uses_clock: bool) -> Class {
+    if reason.measures_time {
+        Class::Alone
+    } else if reason.only_waits {
+        Class::Waiting
+    } else if reason.tier == Some(Tier::Long) {
+        // Most long tests measure.
+        Class::Alone
+    } else if uses_clock || !reason.needs.is_empty() {
+        Class::Working
+    } else {
+        Class::Background
+    }
+}
+
+fn test_limit() -> Result<Duration> {
+    let text = env::var("OPUS_TIME_FACTOR").unwrap_or_else(|_| "1".to_owned());
+    let factor = text.parse::<f64>().ok();
+    let limit = factor.map(|factor| TEST_LIMIT.as_secs_f64() * factor);
+    limit
+        .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
+        .with_context(|| format!("OPUS_TIME_FACTOR={text} is no factor; use a number such as 3"))
+}
+
+/// Ends the output. Returns whether every job passed.
+fn print_count(
+    results: &[JobResult],
+    not_run: &[String],
+    skipped: usize,
+    out: &mut impl Write,
+) -> Result<bool> {
+    for test in not_run {
+        writeln!(out, "not run: {test}")?;
+    }
+
+    let passed = results.iter().filter(|result| result.has_passed).count();
+    let failed = results.len() - passed;
+    match skipped + not_run.len() {
+        0 => writeln!(out, "{passed} passed, {failed} failed")?,
+        skipped => writeln!(out, "{passed} passed, {failed} failed, {skipped} skipped")?,
+    }
+    Ok(failed == 0)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{reason::IgnoreReason, *};
+    use super::*;
 
-    fn with_only_curl(tier: Tier) -> TierTests {
-        let tests = [
-            ("fetches", "needs curl; only waits"),
-            ("plays", "needs ffmpeg, curl, mpv"),
-            ("races", "measures time"),
-            ("soaks", "long: an hour; needs curl"),
-            ("helps", "child: a process for `races`"),
-        ];
-        let tests = tests.map(|(name, reason)| ListedTest {
-            name: name.to_owned(),
-            reason: IgnoreReason::parse(reason),
-        });
-        select(tests.into(), tier, |need| need == "curl")
+    /// The selection among this program's own tests, on a machine that lacks `missing`.
+    fn own_tests(tier: Tier, filter: &str, missing: &str) -> TierTests {
+        let args = SystemArgs {
+            filters: vec![filter.to_owned()],
+            ..SystemArgs::default()
+        };
+        let programs = [program::tests::this_program(true)];
+        select(&programs, tier, &args, |need| need != missing).unwrap()
     }
 
     #[test]
     fn system_tier_runs_or_names_each_of_its_tests() {
-        let selection = with_only_curl(Tier::System);
-        assert_eq!(selection.waiting, ["fetches"]);
-        assert_eq!(selection.measuring, ["races"]);
-        assert_eq!(selection.not_run, ["plays (needs ffmpeg, mpv)"]);
+        let name = "xtask/tiers::job::tests::hanging_job_fails_at_its_limit";
+        let complete = own_tests(Tier::System, "hanging_job", "");
+        assert_eq!((complete.jobs.len(), complete.not_run.len()), (1, 0));
+        assert_eq!(complete.jobs[0].name, name);
+
+        let lacking = own_tests(Tier::System, "hanging_job", "timeout");
+        assert!(lacking.jobs.is_empty());
+        assert_eq!(lacking.not_run, [format!("{name} (needs timeout)")]);
+    }
+
+    #[test]
+    fn long_tier_omits_system_tests() {
+        let selection = own_tests(Tier::Long, "hanging_job", "timeout");
+        assert!(selection.jobs.is_empty() && selection.not_run.is_empty());
     }
 
     #[test]
     fn each_test_belongs_to_one_part() {
-        for (reason, is_timed) in [("needs curl; measures time", true), ("only waits", false)] {
-            let test = ListedTest {
-                name: "test".to_owned(),
-                reason: IgnoreReason::parse(reason),
+        for (part, is_timed) in [(TierPart::Timed, true), (TierPart::Untimed, false)] {
+            let args = SystemArgs {
+                part: Some(part),
+                ..SystemArgs::default()
             };
-            assert_eq!(TierPart::Timed.contains(&test), is_timed);
-            assert_eq!(TierPart::Untimed.contains(&test), !is_timed);
+            assert!(args.selects("test", is_timed) && !args.selects("test", !is_timed));
         }
     }
 
     #[test]
-    fn long_tier_omits_system_tests_and_child_processes() {
-        let selection = with_only_curl(Tier::Long);
-        assert_eq!(selection.working, ["soaks"]);
-        assert!(selection.waiting.is_empty() && selection.not_run.is_empty());
+    fn only_tests_without_clock_or_needs_run_in_the_background() {
+        for (reason, uses_clock, expected) in [
+            ("slow", false, Class::Background),
+            ("slow", true, Class::Working),
+            ("needs curl", false, Class::Working),
+            ("needs curl; only waits", true, Class::Waiting),
+            ("needs curl; measures time", true, Class::Alone),
+            ("long: an hour", false, Class::Alone),
+        ] {
+            let parsed = IgnoreReason::parse(reason);
+            assert_eq!(class(&parsed, uses_clock), expected, "{reason}");
+        }
     }
 }

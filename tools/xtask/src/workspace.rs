@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
+use cargo_metadata::{Dependency, DependencyKind, Metadata, MetadataCommand};
 
 /// A workspace member and its dependencies.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -49,12 +49,30 @@ pub(crate) fn git(root: &Path, arguments: &[&str]) -> Result<String> {
 ///
 /// Errors: cargo is missing, or the manifests do not resolve.
 pub(crate) fn members(root: &Path) -> Result<BTreeMap<String, Member>> {
-    let metadata = MetadataCommand::new()
-        .manifest_path(root.join("Cargo.toml"))
+    Ok(read(&metadata(root)?))
+}
+
+/// The packages and their dependency graph, for this host's platform.
+pub(crate) fn metadata(root: &Path) -> Result<Metadata> {
+    MetadataCommand::new()
+        .current_dir(root)
         .other_options(["--filter-platform".to_owned(), env!("TARGET").to_owned()])
         .exec()
-        .context("cargo metadata")?;
-    Ok(read(&metadata))
+        .context("cargo metadata")
+}
+
+/// The names of the members whose tests link the crate `name`.
+pub(crate) fn linking_in_tests(metadata: &Metadata, name: &str) -> BTreeSet<String> {
+    let edges = edges(metadata);
+    let links =
+        |direct: &Dependency| direct.name == name || reach(&edges, &direct.name).contains(name);
+
+    let mut members = metadata.workspace_packages();
+    members.retain(|member| member.dependencies.iter().any(links));
+    members
+        .iter()
+        .map(|member| member.name.to_string())
+        .collect()
 }
 
 fn read(metadata: &Metadata) -> BTreeMap<String, Member> {
@@ -196,5 +214,13 @@ mod tests {
         assert_eq!(members["opus-core"].dir, "behaviours/core");
         assert!(members["opus-core"].lib && !members["xtask"].lib);
         assert!(members["opus-node"].reached.contains("libp2p"));
+    }
+
+    #[test]
+    #[ignore = "may download the sources of Wasmtime"]
+    fn only_tests_in_real_time_link_tokio() {
+        let linking = linking_in_tests(&metadata(&root().unwrap()).unwrap(), "tokio");
+        assert!(linking.contains("opus-node") && linking.contains("opus-live"));
+        assert!(!linking.contains("opus-sim") && !linking.contains("opus-dicast"));
     }
 }

@@ -80,7 +80,7 @@ fn testnet_lines(root: &Path, first_seed: u64) -> Result<Vec<String>> {
 }
 
 /// The sorted names of the TOML files in `folder`, without their extension.
-fn toml_names(folder: &Path) -> Result<Vec<String>> {
+pub(super) fn toml_names(folder: &Path) -> Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(folder)? {
         if let Some(name) = entry?.file_name().to_string_lossy().strip_suffix(".toml") {

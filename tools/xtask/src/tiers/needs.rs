@@ -24,11 +24,11 @@ const LOOP_DEVICE: &str = r#"
     mkfs.ext4 -q "$dir/image" 64M
     unshare --mount mount -o loop "$dir/image" "$dir""#;
 
+/// One test shows what a node of an earlier wire prints.
 const RELEASES: &str = r#"
     test "$(uname -sm)" = "Linux x86_64"
     command -v xz
-    cd "${OPUS_RELEASES:-../shared/releases}"
-    ls a2768d6 79caafd0 9f07bb16"#;
+    test -f ../shared/releases/9f07bb16/programs.tar.xz"#;
 
 const PIP: &str = "command -v git && \
     python3 -c 'import ensurepip, pip, sys; sys.exit(sys.version_info < (3, 9))'";
@@ -70,6 +70,8 @@ fn script(need: &str) -> &'static str {
         "components" => r#"test -f "${OPUS_COMPONENTS:-../shared/state-component}/spin.wasm""#,
         "releases" => RELEASES,
         "pip" => PIP,
+        "cbor2" => "python3 -c 'import cbor2'",
+        "the idle class" => "chrt --idle 0 true",
         // System call 444 returns the version of Landlock. Version 4 can restrict ports.
         "Landlock" => "perl -e 'exit(syscall(444, 0, 0, 1) < 4)'",
         "IPv6" => "grep ' lo$' /proc/net/if_inet6",

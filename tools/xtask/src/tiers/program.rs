@@ -4,24 +4,35 @@
 
 use std::{
     env,
+    ffi::OsString,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
 
 use anyhow::{Context, Result, ensure};
-use cargo_metadata::{Message, PackageId};
+use cargo_metadata::{Artifact, Message, Metadata};
 
-use super::reason::IgnoreReason;
-use crate::steps::cargo;
+use super::{job::Job, queue::Class, reason::IgnoreReason};
+use crate::{steps::cargo, workspace};
+
+/// The programs of one build.
+#[derive(Debug)]
+pub(super) struct Build {
+    artifacts: Vec<(PathBuf, Artifact)>,
+}
 
 #[derive(Debug)]
 pub(super) struct TestProgram {
     /// The name of its target, such as `process`.
-    pub(super) name: String,
+    name: String,
     path: PathBuf,
     crate_dir: PathBuf,
+    /// The variables by which cargo describes the crate to its tests.
+    variables: Vec<(&'static str, OsString)>,
     /// Whether plain `cargo test` runs it.
     is_default: bool,
+    /// Whether it links tokio, through which our tests wait for timers and processes.
+    pub(super) uses_clock: bool,
 }
 
 #[derive(Debug)]
@@ -43,36 +54,78 @@ pub(super) fn build(root: &Path, profile: &str) -> Result<Vec<u8>> {
     Ok(output.stdout)
 }
 
-impl TestProgram {
-    /// The test programs in cargo's messages. Errors: the build failed or is incomplete.
-    pub(super) fn all(messages: &[u8], default_members: &[PackageId]) -> Result<Vec<Self>> {
-        let mut programs = Vec::new();
+/// `OPUS_DATA` as an absolute path, because jobs run in other directories.
+pub(super) fn data_variable() -> Option<(&'static str, OsString)> {
+    let folder = std::path::absolute(env::var_os("OPUS_DATA")?).ok()?;
+    Some(("OPUS_DATA", folder.into()))
+}
+
+impl Build {
+    /// Reads cargo's messages. Errors: the build failed or is incomplete.
+    pub(super) fn parse(messages: &[u8]) -> Result<Self> {
+        let mut artifacts = Vec::new();
         let mut is_complete = false;
         for message in Message::parse_stream(messages) {
             let message = message?;
             if let Message::BuildFinished(build) = message {
                 is_complete = build.success;
             } else if let Message::CompilerArtifact(artifact) = message
-                && artifact.profile.test
-                && let Some(path) = artifact.executable
+                && let Some(path) = &artifact.executable
             {
-                programs.push(Self {
-                    name: artifact.target.name,
-                    path: path.into(),
-                    crate_dir: artifact.manifest_path.with_file_name("").into(),
-                    is_default: default_members.contains(&artifact.package_id),
-                });
+                artifacts.push((PathBuf::from(path), artifact));
             }
         }
         ensure!(
-            is_complete && !programs.is_empty(),
+            is_complete && artifacts.iter().any(|(_, artifact)| artifact.profile.test),
             "the build of the tests is incomplete"
         );
 
-        programs.sort_by(|left, right| left.path.cmp(&right.path));
-        Ok(programs)
+        artifacts.sort_by(|left, right| left.0.cmp(&right.0));
+        Ok(Self { artifacts })
     }
 
+    /// The path of a program that is no test.
+    pub(super) fn program(&self, name: &str) -> Result<&Path> {
+        self.artifacts
+            .iter()
+            .find(|(_, artifact)| !artifact.profile.test && artifact.target.name == name)
+            .map(|(path, _)| path.as_path())
+            .with_context(|| format!("the build has no {name}; build with --workspace"))
+    }
+
+    pub(super) fn test_programs(&self, metadata: &Metadata) -> Result<Vec<TestProgram>> {
+        let with_clock = workspace::linking_in_tests(metadata, "tokio");
+        let mut programs = Vec::new();
+        for (path, artifact) in &self.artifacts {
+            if !artifact.profile.test {
+                continue;
+            }
+
+            let mut packages = metadata.packages.iter();
+            let package = packages
+                .find(|package| package.id == artifact.package_id)
+                .with_context(|| format!("{} is of another checkout", path.display()))?;
+            let manifest = package.manifest_path.as_std_path();
+            let crate_dir = manifest.parent().context("a manifest lies in a folder")?;
+            programs.push(TestProgram {
+                name: artifact.target.name.clone(),
+                path: path.clone(),
+                crate_dir: crate_dir.to_owned(),
+                variables: vec![
+                    ("CARGO_MANIFEST_DIR", crate_dir.into()),
+                    ("CARGO_MANIFEST_PATH", manifest.into()),
+                    ("CARGO_PKG_NAME", package.name.to_string().into()),
+                    ("CARGO_PKG_VERSION", package.version.to_string().into()),
+                ],
+                is_default: metadata.workspace_default_members.contains(&package.id),
+                uses_clock: with_clock.contains(package.name.as_str()),
+            });
+        }
+        Ok(programs)
+    }
+}
+
+impl TestProgram {
     /// The tests that plain `cargo test` leaves out.
     pub(super) fn tests(&self) -> Result<Vec<ListedTest>> {
         let ignored = listed_names(&self.output(&["--list", "--ignored"], &[])?);
@@ -98,28 +151,25 @@ impl TestProgram {
         Ok(tests)
     }
 
-    /// A command that runs exactly these tests.
-    pub(super) fn command_for(&self, tests: &[String], threads: usize) -> Command {
-        assert!(!tests.is_empty(), "no name would select all tests");
-
-        let mut command = Command::new(&self.path);
-        command
-            .args(["--exact", "--include-ignored"])
-            .arg(format!("--test-threads={threads}"))
-            .args(tests)
-            .current_dir(&self.crate_dir);
+    /// A job that runs exactly this test.
+    pub(super) fn job(&self, test: &str, class: Class) -> Job {
+        let mut variables = self.variables.clone();
+        variables.extend(data_variable());
         // The default of `.cargo/config.toml`, which only cargo reads.
         if env::var_os("PROPTEST_RNG_SEED").is_none() {
-            command.env("PROPTEST_RNG_SEED", "1");
+            variables.push(("PROPTEST_RNG_SEED", "1".into()));
         }
 
-        // The tests run in another directory.
-        for variable in ["OPUS_DATA", "OPUS_RELEASES"] {
-            if let Some(Ok(dir)) = env::var_os(variable).map(std::path::absolute) {
-                command.env(variable, dir);
-            }
+        let mut line = vec![self.path.clone().into()];
+        line.extend(["--exact", "--include-ignored", "--color=never", test].map(OsString::from));
+        Job {
+            name: format!("{}/{test}", self.name),
+            class,
+            line,
+            dir: self.crate_dir.clone(),
+            variables,
+            proof: "test result: ok. 1 passed",
         }
-        command
     }
 
     fn output(&self, flags: &[&str], tests: &[String]) -> Result<String> {
@@ -153,19 +203,23 @@ fn ignored_tests(output: &str) -> Vec<ListedTest> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    /// The needs of each listed test of this very program whose name ends with `suffix`.
-    fn listed_needs(is_default: bool, suffix: &str) -> Vec<Vec<String>> {
-        let program = TestProgram {
+    pub(in crate::tiers) fn this_program(is_default: bool) -> TestProgram {
+        TestProgram {
             name: "xtask".to_owned(),
             path: env::current_exe().unwrap(),
             crate_dir: PathBuf::new(),
+            variables: Vec::new(),
             is_default,
-        };
+            uses_clock: false,
+        }
+    }
 
-        let mut tests = program.tests().unwrap();
+    /// The needs of each listed test of this very program whose name ends with `suffix`.
+    fn listed_needs(is_default: bool, suffix: &str) -> Vec<Vec<String>> {
+        let mut tests = this_program(is_default).tests().unwrap();
         tests.retain(|test| test.name.ends_with(suffix));
         tests.into_iter().map(|test| test.reason.needs).collect()
     }
@@ -173,7 +227,10 @@ mod tests {
     #[test]
     fn lists_an_ignored_test_once_with_its_needs() {
         for is_default in [true, false] {
-            assert_eq!(listed_needs(is_default, "belongs_to_root"), [["dpkg-deb"]]);
+            assert_eq!(
+                listed_needs(is_default, "success_and_proof"),
+                [["bash", "timeout"]]
+            );
         }
     }
 

@@ -51,6 +51,11 @@ mod tests {
     }
 
     #[test]
+    fn child_process_has_no_tier() {
+        assert_eq!(IgnoreReason::parse("child: for `races`").tier, None);
+    }
+
+    #[test]
     fn finds_needs_in_any_clause() {
         for text in ["long: needs root, wrk", "slow; needs root, wrk; only waits"] {
             assert_eq!(IgnoreReason::parse(text).needs, ["root", "wrk"], "{text}");
