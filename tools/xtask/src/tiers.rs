@@ -113,7 +113,7 @@ fn run_system(root: &Path, args: &SystemArgs, out: &mut impl Write) -> Result<bo
     names.retain(|name| args.selects(&scenarios::job_name(name), false));
     ensure!(
         !(names.is_empty() && tests.jobs.is_empty() && tests.not_run.is_empty()),
-        "no test of the system tier matches {:?}; names have the form PROGRAM/TEST or scenario/NAME",
+        "no test of the system tier matches {:?}; a name is PROGRAM/TEST or scenario/NAME",
         args.filters
     );
     let cache = match &args.marks {
