@@ -50,14 +50,16 @@ fn parse_lines(
     bytes: &[u8],
     mut parse: impl FnMut(usize, &str) -> Result<(), String>,
 ) -> Result<(), RuleError> {
-    let text = opus_text::decode(&bytes[..bytes.len().min(FILE_BYTES_MAX)]);
     if bytes.len() > FILE_BYTES_MAX {
+        let allowed = bytes[..FILE_BYTES_MAX].split_inclusive(|&byte| byte == b'\n');
         return Err(RuleError {
-            line: text.lines().count(),
+            line: allowed.count(),
             problem: "the file exceeds 1 MiB here; combine rules with * or :name".to_owned(),
         });
     }
 
+    let text = opus_text::decode(bytes)
+        .map_err(|opus_text::DecodeError { line, problem }| RuleError { line, problem })?;
     for (line, text) in (1..).zip(text.lines()) {
         // Build scripts concatenate files, each with its byte order mark.
         let text = text.trim_start_matches('\u{feff}').trim();

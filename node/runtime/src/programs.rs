@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use opus_config::state::{self, PROGRAMS_DIR, Priority, StateDir};
-use opus_fetch::{Digest, compat::ITEM_BYTES_MAX};
+use opus_fetch::{Digest, module::ITEM_BYTES_MAX};
 
 /// Maximum stored programs. Overflow: the least recently uploaded one is deleted.
 const PROGRAMS_MAX: usize = 32;

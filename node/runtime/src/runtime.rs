@@ -11,7 +11,7 @@ use libp2p::{Multiaddr, PeerId, Swarm, identity};
 use opus_config::LinkPrices;
 use opus_core::{Contact, Hint, NodeId, Seed};
 use opus_dicast::Dicast;
-use opus_fetch::compat::Fetch;
+use opus_fetch::module::Fetch;
 use opus_market::cell::Trader;
 use opus_member::RosterGossip;
 use opus_overlay::Overlay;
@@ -147,7 +147,7 @@ pub struct MachineConfigs {
     /// The data plane.
     pub relay: opus_relay::Config,
     /// Transfer of application programs.
-    pub fetch: opus_fetch::compat::Config,
+    pub fetch: opus_fetch::module::Config,
     /// The site manager.
     pub site: opus_site::Config,
     /// Public key that signs the grants of applications. With `None`, all have the same weight.

@@ -9,7 +9,7 @@ use toml::{Table, Value};
 pub(super) const OWN_FILE: &str = "opus.toml";
 
 pub(super) fn parse(bytes: &[u8]) -> Option<Table> {
-    opus_text::decode(bytes).parse().ok()
+    opus_text::decode_stored(bytes).parse().ok()
 }
 
 /// Returns one file with the effect of `layers`, the weakest first, whose state is in `data_dir`.

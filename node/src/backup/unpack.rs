@@ -158,7 +158,7 @@ impl VerifiedBackup {
     /// Whether the node reads the saved file with this name. Others may be the user's secret keys.
     fn uses(&self, name: &str) -> bool {
         let is_named = |(entry, content): (&String, &Vec<u8>)| {
-            is_toml(Path::new(entry)) && opus_text::decode(content).contains(name)
+            is_toml(Path::new(entry)) && opus_text::decode_stored(content).contains(name)
         };
         [OWN_FILE, JOINED_FILE].contains(&name)
             || name.starts_with(EXTERNAL_PREFIX)
@@ -305,7 +305,7 @@ impl VerifiedBackup {
         moves.extend(old.home.clone().zip(places.home.clone()));
         moves.sort_by_key(|(old, _)| std::cmp::Reverse(old.as_os_str().len()));
 
-        let text = opus_text::decode(&bytes);
+        let text = opus_text::decode_stored(&bytes);
         let rewritten = settings::move_paths(&text, &moves);
         if rewritten == text {
             bytes

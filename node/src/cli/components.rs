@@ -85,7 +85,7 @@ pub(super) async fn upload_program(
         return Ok(());
     };
     let shown = file.display();
-    let read = opus_text::file::read(file, opus_fetch::compat::ITEM_BYTES_MAX);
+    let read = opus_text::file::read(file, opus_fetch::module::ITEM_BYTES_MAX);
     let program = read.map_err(|error| {
         let is_large = error.kind() == std::io::ErrorKind::FileTooLarge;
         let exit = if is_large { Exit::Failed } else { Exit::Usage };

@@ -25,7 +25,7 @@ use super::{
     exit::{Exit, Failure},
     identify::{find_targets, parse_node},
     invite::ask,
-    members::{machines_of, mention, uninformed, wait_for_members},
+    members::{mention, uninformed, wait_for_members},
     network_key::NetworkKeyArg,
     output::{Output, warn},
 };
@@ -64,7 +64,7 @@ pub(super) async fn expel(
         return Err(Failure::failed(message).help("run it at a member"));
     }
 
-    let list = machines_of(&client, &view, false).await?;
+    let list = client.machines(false).await?;
     let known: Vec<_> = list
         .machines
         .iter()

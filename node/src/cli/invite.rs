@@ -302,7 +302,13 @@ fn parse(code: &str) -> Result<Invite, Failure> {
         opus_text::file::check_size(bytes.len() as u64, INPUT_BYTES_MAX).map_err(|error| {
             Failure::usage(format!("standard input has no invitation code; {error}"))
         })?;
-        match opus_text::decode(&bytes).parse() {
+        let text = match opus_text::decode(&bytes) {
+            Ok(text) => text,
+            // A read may end within a character.
+            Err(_) if count > 0 => continue,
+            Err(error) => return Err(Failure::usage(format!("standard input, {error}"))),
+        };
+        match text.parse() {
             Err(CodeError::Prefix | CodeError::Checksum) if count > 0 => {}
             parsed => return Ok(parsed?),
         }

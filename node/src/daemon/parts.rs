@@ -70,9 +70,9 @@ pub(super) fn build(
                 apps_max: config.limits.apps,
                 ..opus_site::Config::default()
             },
-            fetch: opus_fetch::compat::Config {
+            fetch: opus_fetch::module::Config {
                 bytes_max: limits::share_for_buffers(config.limits.memory_bytes),
-                ..opus_fetch::compat::Config::default()
+                ..opus_fetch::module::Config::default()
             },
             authority: config.market.authority,
             trader: opus_market::cell::Config {

@@ -188,6 +188,7 @@ async fn request(program: &Client, app: &str) -> Result<(), String> {
         app: app.to_owned(),
         n: Some(3),
         near: None,
+        client: None,
     };
     let routes = program.call(&resolve).await;
     let routes = routes.map_err(|error| error.to_string())?;

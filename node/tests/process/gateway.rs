@@ -4,7 +4,7 @@ use std::{fs, io::ErrorKind, net::SocketAddr, time::Duration};
 
 use opus_ipc::{
     client::{Attachment, CallError, Client},
-    message::{As, AttachParams, Code, Proto, ReportParams, ServedPort, TunnelOpen},
+    message::{AppReport, As, AttachParams, Code, Proto, ServedPort, TunnelOpen},
     tunnel::Tunnel,
 };
 use tokio::{
@@ -247,7 +247,7 @@ async fn rolling_restart_refuses_no_client_and_keeps_connected_ones() {
     let (_busy, name) = pair.greeted().await;
     assert_eq!(name, 1, "the least busy replica comes first");
 
-    let draining = ReportParams::ready(attachment.attached().att, false);
+    let draining = AppReport::ready(attachment.attached().att, false);
     assert_eq!(old.call(&draining).await.unwrap().clients, Some(1));
     let mut held = Vec::new();
     for _ in 0..3 {

@@ -8,7 +8,7 @@ use hickory_proto::{
 };
 use opus_ipc::{
     client::{Attachment, Client},
-    message::{AppReport, As, Port, Proto, RouteResolve, RouteWatch, Routes},
+    message::{AppReport, As, Port, Proto, Resolved, RouteResolve, WorkReport},
 };
 
 use opus_samples::kv::{self, serve::Options};
@@ -43,8 +43,9 @@ pub(crate) async fn routes(node: &Node, app: &str) -> Option<Vec<String>> {
         app: app.to_owned(),
         n: Some(8),
         near: None,
+        client: None,
     };
-    let routes: Routes = ask(&node.socket, &params).await.ok()?;
+    let routes: Resolved = ask(&node.socket, &params).await.ok()?;
     let mut at: Vec<String> = routes.nodes.into_iter().flat_map(|node| node.at).collect();
     at.sort_unstable();
     Some(at)
@@ -78,14 +79,14 @@ async fn resolve_follows_load_and_crashes_of_replicas() {
     }
 
     // A busy replica gets fewer clients.
-    let busy = AppReport {
-        att: attachment.attached().att,
+    let work = WorkReport {
         period_ms: 1_000,
         served: 90,
         in_time: 90,
         hist: None,
         load: Some(0.9),
     };
+    let busy = AppReport::work(attachment.attached().att, work);
     // Weights change slowly to avoid oscillation, so a single report would expire first. Keep
     // reporting, as real programs do.
     let fewer = async || {
@@ -105,10 +106,11 @@ async fn resolve_follows_load_and_crashes_of_replicas() {
     .await;
 
     let client = nodes[0].connect("client").await;
-    let watch = RouteWatch {
+    let watch = RouteResolve {
         app: "kv".to_owned(),
         n: Some(8),
         near: None,
+        client: None,
     };
     let mut items = client.watch(&watch).await.unwrap();
     assert_eq!(items.next().await.unwrap().unwrap().nodes.len(), 2);

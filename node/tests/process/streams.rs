@@ -17,8 +17,8 @@ use opus_core::NodeId;
 use opus_ipc::{
     Code, Fault,
     message::{
-        AppAttach, As, Attached, Check, Empty, EventItem, EventLine, Frame, Lease, MemberItem,
-        MemberState, Resume, Sent, Status,
+        As, AttachParams, Attached, Check, Empty, EventItem, EventLine, Flushed, Frame, Lease,
+        Member, MemberEvent, MemberState, Resume, Sent, Status, crowd::CrowdView,
     },
     serve::{About, Conn, Request, Roles, Server, Service, Sink},
 };
@@ -56,7 +56,7 @@ struct MockNode {
 }
 
 impl MockNode {
-    fn attach(&self, params: &AppAttach) -> Attached {
+    fn attach(&self, params: &AttachParams) -> Attached {
         if params.role == As::Sink {
             *self.resume.lock().unwrap() = params.resume;
         }
@@ -107,7 +107,10 @@ impl Service for MockService {
             }]),
             Request::NodeEvents(_, sink) => drop(tokio::spawn(stream_events(sink))),
             Request::AppAttach(params, reply) => reply.ok(&self.0.attach(&params)),
-            Request::AppDetach(_, reply) | Request::FramesFlush(_, reply) => reply.ok(&Empty {}),
+            Request::AppDetach(_, reply) | Request::BeginFile(_, reply) => reply.ok(&Empty {}),
+            Request::FramesFlush(_, reply) => reply.ok(&Flushed::default()),
+            Request::CrowdShow(_, reply) => reply.ok(&CrowdView::default()),
+            Request::NodeConfigCheck(_, reply) => reply.ok(&Vec::new()),
             Request::FramesSend(params, reply) => {
                 reply.ok(&self.0.keep(params.data, params.last == Some(true)));
             }
@@ -147,20 +150,19 @@ async fn stream_frames(mock: Arc<MockNode>, sink: Sink<Frame>) {
     }
 }
 
-async fn stream_members(mock: Arc<MockNode>, sink: Sink<MemberItem>) {
+async fn stream_members(mock: Arc<MockNode>, sink: Sink<MemberEvent>) {
     let mut joined = mock.joined.subscribe();
     for index in 1..=u8::MAX {
         let has_joined = |&joined: &u64| joined >= u64::from(index);
         if joined.wait_for(has_joined).await.is_err() {
             return;
         }
-        let member = MemberItem::Member {
-            node: format!("12D3KooW{index}"),
-            id: NodeId([index; 32]),
-            role: As::Sink,
-            state: MemberState::Joined,
-            age_ms: 0,
-        };
+        let member = MemberEvent::Member(Member::new(
+            format!("12D3KooW{index}"),
+            NodeId([index; 32]),
+            As::Sink,
+            MemberState::Joined,
+        ));
         if sink.send(&member).await.is_err() {
             return;
         }
@@ -242,7 +244,7 @@ fn serve(mock: &Arc<MockNode>, socket: PathBuf) -> (Server, JoinHandle<()>) {
     let about = About {
         node: "12D3KooWboard".to_owned(),
         id: SOURCE,
-        version: "0.1.0".to_owned(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
         network: "main".to_owned(),
     };
     let listener = UnixListener::bind(socket).unwrap();

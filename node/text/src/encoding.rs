@@ -2,7 +2,7 @@
 
 use std::{error::Error, fmt, io};
 
-use encoding_rs::{DecoderResult, UTF_8};
+use encoding_rs::{DecoderResult, UTF_8, WINDOWS_1252};
 
 /// Bytes that are not text. No part of them is returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +36,12 @@ pub fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
     // DOS editors end a file with Ctrl-Z.
     text.truncate(text.trim_end_matches('\u{1a}').len());
     Ok(text)
+}
+
+/// Decodes a file in a deployed site or a backup, which its owner cannot save again. Those may
+/// hold Windows-1252.
+pub fn decode_stored(bytes: &[u8]) -> String {
+    decode(bytes).unwrap_or_else(|_| with_unix_line_ends(WINDOWS_1252.decode(bytes).0.into()))
 }
 
 impl DecodeError {
@@ -97,6 +103,12 @@ mod tests {
             }
         }
         assert_eq!(decode(b"").unwrap(), "");
+    }
+
+    #[test]
+    fn stored_file_may_be_windows_1252() {
+        assert_eq!(decode_stored(b"K\xf6ln \x80\r\n"), "Köln €\n");
+        assert_eq!(decode_stored(TEXT.as_bytes()), TEXT);
     }
 
     #[test]

@@ -9,4 +9,4 @@ mod encoding;
 pub mod file;
 pub mod terminal;
 
-pub use self::encoding::{DecodeError, decode};
+pub use self::encoding::{DecodeError, decode, decode_stored};

@@ -241,7 +241,7 @@ fn run_kind<K: Present>(args: &RunArgs, text: &str) -> anyhow::Result<RunReport>
 
 pub(crate) fn read(file: &Path) -> anyhow::Result<String> {
     let bytes = opus_text::file::read(file, opus_text::file::TABLE_BYTES_MAX);
-    let text = bytes.map(|it| opus_text::decode(&it));
+    let text = bytes.and_then(|bytes| Ok(opus_text::decode(&bytes)?));
     text.with_context(|| format!("cannot read {}", file.display()))
 }
 

@@ -12,7 +12,7 @@ use opus_apps::{App, SignedApp, Spec};
 use opus_core::NodeId;
 use opus_ipc::{
     client::{Attachment, Client, Config, Dial, Dialling, Io},
-    message::{AppDeploy, As, AttachParams, MemberItem, MemberState},
+    message::{AppDeploy, As, AttachParams, Member, MemberEvent, MemberState},
     serve::{Peer, Server},
 };
 use tokio::io::DuplexStream;
@@ -101,15 +101,15 @@ pub(crate) async fn track_joined(
     count: usize,
     joined: &mut BTreeSet<NodeId>,
 ) -> anyhow::Result<()> {
-    let mut members = source.members().await?;
+    let mut members = source.watch_members().await?;
     while joined.len() < count {
         let item = members.next().await;
-        if let MemberItem::Member {
+        if let MemberEvent::Member(Member {
             id,
             role: As::Sink,
             state,
             ..
-        } = item.context("the node closed the membership stream")??
+        }) = item.context("the node closed the membership stream")??
         {
             if state == MemberState::Joined {
                 joined.insert(id);

@@ -78,6 +78,7 @@ impl Bed {
             app: SERVICE.to_owned(),
             n: None,
             near: None,
+            client: None,
         };
         let routes = ask(host, &request).await.context("resolve failed")?;
         Ok(routes.nodes.into_iter().flat_map(|node| node.at).collect())

@@ -107,7 +107,7 @@ impl From<ConnectError> for Failure {
             ConnectError::NoNode { .. } => Self::new(Exit::NoNode, message)
                 .help("opus-node run, or name the node's socket with --socket"),
             ConnectError::Refused(fault) => fault.into(),
-            ConnectError::Protocol(_) => Self::failed(message),
+            ConnectError::OlderNode { .. } | ConnectError::Protocol(_) => Self::failed(message),
         }
     }
 }

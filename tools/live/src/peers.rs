@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use futures::{StreamExt, stream::FuturesUnordered};
 use opus_ipc::{
     client::Client,
-    message::{NodePeers, ResolveParams, route::NODES_MAX},
+    message::{NodePeers, RouteResolve, route::NODES_MAX},
 };
 use tokio::{
     sync::watch,
@@ -186,7 +186,7 @@ impl Directory {
 
 /// A random sample of the relays, or `None` if the node knows none.
 pub(crate) async fn sample(client: &Client, event: &Event) -> Option<Replicas> {
-    let mut params = ResolveParams::new(event.web());
+    let mut params = RouteResolve::new(event.web());
     params.n = Some(NODES_MAX);
     let mut found = Replicas::default();
     for it in client.call(&params).await.ok()?.nodes {

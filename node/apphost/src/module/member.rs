@@ -16,7 +16,7 @@ use opus_apps::{AppKind, Spec};
 use opus_core::codec;
 use opus_ipc::{
     client::{Attachment, Client},
-    message::{AppAttach, AppReport, AppShow, As, LeaseState, Port, Proto},
+    message::{AppAttach, AppReport, AppShow, As, LeaseState, Port, Proto, WorkReport},
 };
 use tokio::{
     runtime::Handle,
@@ -210,14 +210,14 @@ async fn report(
             .saturating_sub(std::mem::replace(&mut before, now))
             .as_secs_f64()
             / capacity;
-        let report = AppReport {
-            att: attachment.attached().att,
+        let work = WorkReport {
             period_ms: 1_000,
             served,
             in_time: in_time.min(served),
             hist: None,
             load: Some(load.min(1.0)),
         };
+        let report = AppReport::work(attachment.attached().att, work);
         if client.call(&report).await.is_err() {
             sleep(REPORT_INTERVAL).await;
         }

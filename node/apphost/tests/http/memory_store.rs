@@ -13,11 +13,11 @@ use opus_ipc::{
     message::{
         Code, ContentServing, Fault,
         state::{
-            LIST_KEYS_MAX, STATE_FEATURE, StateCommit, StateCommitted, StateGet, StateKeys,
-            StateList, StateOp, StateSecrets, StateValue, StateValues,
+            LIST_KEYS_MAX, StateCommit, StateCommitted, StateGet, StateKeys, StateList, StateOp,
+            StateSecrets, StateValue, StateValues,
         },
     },
-    serve::{About, Budget, Config, Conn, Extended, Reply, Request, Server, Service},
+    serve::{About, Budget, Config, Conn, Reply, Request, Server, Service},
 };
 use tokio::time::sleep;
 
@@ -47,7 +47,7 @@ impl MemoryStore {
         let about = About {
             node: "12D3KooW".to_owned(),
             id: NodeId([1; 32]),
-            version: "1".to_owned(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
             network: "main".to_owned(),
         };
         let service = Arc::new(self.clone());
@@ -75,28 +75,20 @@ impl MemoryStore {
 }
 
 impl Service for MemoryStore {
-    fn call(&self, _: &Arc<Conn>, request: Request) {
-        request.refuse(Fault::new(Code::Denied, "not for a hosted process"));
-    }
-
     #[expect(clippy::wildcard_enum_match_arm, reason = "a replica calls only these")]
-    fn call_extended(&self, _: &Arc<Conn>, request: Extended) {
+    fn call(&self, _: &Arc<Conn>, request: Request) {
         match request {
-            Extended::StateGet(get, reply) => self.answer(reply, |data| Ok(data.get(get))),
-            Extended::StateList(list, reply) => self.answer(reply, |data| Ok(data.list(list))),
-            Extended::StateCommit(commit, reply) => self.answer(reply, |data| data.commit(commit)),
-            Extended::StateSecrets(_, reply) => {
+            Request::StateGet(get, reply) => self.answer(reply, |data| Ok(data.get(get))),
+            Request::StateList(list, reply) => self.answer(reply, |data| Ok(data.list(list))),
+            Request::StateCommit(commit, reply) => self.answer(reply, |data| data.commit(commit)),
+            Request::StateSecrets(_, reply) => {
                 self.answer(reply, |data| Ok(StateSecrets::new(data.secrets.clone())));
             }
-            Extended::ContentReport(report, reply) => reply.ok(&ContentServing {
+            Request::ContentReport(report, reply) => reply.ok(&ContentServing {
                 manifest: report.manifest,
             }),
             other => other.refuse(Fault::new(Code::Denied, "not for a hosted process")),
         }
-    }
-
-    fn added_features(&self) -> &'static [&'static str] {
-        &[STATE_FEATURE]
     }
 }
 

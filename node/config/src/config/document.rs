@@ -161,7 +161,6 @@ fn mistake(setting: &str, is_bare: bool) -> Option<&'static str> {
         .split_once('=')
         .map(|(_, value)| value.trim().to_lowercase());
     match value.as_deref() {
-        _ if setting.contains('\0') => Some("save the file as UTF-8"),
         _ if setting.starts_with("```") => Some("remove this line of Markdown"),
         _ if setting.starts_with([';', '/']) => Some("comments begin with #"),
         _ if setting.contains('\\') => Some(

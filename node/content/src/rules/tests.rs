@@ -111,7 +111,12 @@ fn files_as_people_save_them_equal_clean_ones() {
         |text| format!("\u{feff}{}", text.replace('\n', " \r\n")).into(),
         |text| text.replace("  ", "\t").replace(" /", "\t\u{a0}/").into(),
         |text| text.replace("  ", "").trim().into(),
-        |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        |text| {
+            format!("\u{feff}{text}")
+                .encode_utf16()
+                .flat_map(u16::to_le_bytes)
+                .collect()
+        },
     ];
     for saved in forms {
         assert_eq!(

@@ -49,7 +49,7 @@ pub struct NetworkView {
     pub inviter: Option<String>,
     /// The version of the charter.
     pub version: u64,
-    /// An expelled node that the charter lacks, because two expulsions conflicted.
+    /// An expelled node that neither the charter nor a statement lists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unlisted: Option<String>,
 }

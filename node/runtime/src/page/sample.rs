@@ -95,7 +95,7 @@ pub fn check(name: &str, problem: Option<&str>) -> Check {
 /// The tree of `app`, with 200 members that still move.
 pub fn overlay(app: &str) -> OverlayLine {
     OverlayLine {
-        signed: None,
+        signed: false,
         app: app.to_owned(),
         kind: "tree".to_owned(),
         root: "12D3root".to_owned(),

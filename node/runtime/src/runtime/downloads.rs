@@ -9,7 +9,7 @@ use bytes::Bytes;
 use opus_apps::Component;
 use opus_core::{Contact, OverlayId};
 use opus_dicast::DirectoryName;
-use opus_fetch::{Digest, compat::Command};
+use opus_fetch::{Digest, module::Command};
 use opus_transport::net::record;
 use tokio::sync::oneshot;
 

@@ -58,7 +58,7 @@ pub(super) fn site_event(event: &SiteEvent) {
 
 #[cfg(test)]
 mod tests {
-    use opus_fetch::{Digest, compat::Event};
+    use opus_fetch::{Digest, module::Event};
 
     use super::*;
 

@@ -5,7 +5,7 @@ use std::io;
 use bytes::Bytes;
 use opus_apps::{AppKind, SPEC_BYTES_MAX, SignedApp, Spec};
 use opus_core::{OverlayId, codec};
-use opus_fetch::{Digest, compat::ITEM_BYTES_MAX};
+use opus_fetch::{Digest, module::ITEM_BYTES_MAX};
 use opus_ipc::message::{
     AppLine, AppList, AppView, Code, Deployed, Edge, Fault, FlowLine, Kind as IpcKind, ProgramKept,
 };

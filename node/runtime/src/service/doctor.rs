@@ -169,7 +169,6 @@ fn network_checks(core: &mut Core, gatekeeper: Option<&Gatekeeper>) -> Vec<Check
     checks.extend([delivery::delivery(core), delivery::uplink(core)]);
     checks.extend(replicas::check(core));
     checks.extend(super::content::check(core));
-    checks.extend(super::content::check_rules(core));
     checks.extend(super::refresh::check(core));
     checks
 }

@@ -171,7 +171,7 @@ pub fn check(gatekeeper: &Gatekeeper) -> Check {
             ),
             (None, Some(node)) => (
                 format!(
-                    "two expulsions conflicted, so members of older versions may admit {}",
+                    "no statement expels {}, so some members may admit it",
                     PeerName(node)
                 ),
                 "repeat `opus-node expel` for that node",

@@ -135,7 +135,6 @@ mod tests {
             .variants(&[SurveyScope::Branch, SurveyScope::Whole])
             .variants(&[
                 ReportState::Reported,
-                ReportState::Older,
                 ReportState::Silent,
                 ReportState::Unasked,
             ])

@@ -251,7 +251,8 @@ async fn settled_status(config: &Config) -> Option<Status> {
     for _ in 0..STATUS_CHECKS {
         checks.tick().await;
         let ask = async {
-            let client = Client::connect(std::slice::from_ref(&config.socket), "opus-node");
+            let client =
+                Client::connect_any_version(std::slice::from_ref(&config.socket), "opus-node");
             client.await.ok()?.call(&NodeStatus {}).await.ok()
         };
         let answer = tokio::time::timeout(Duration::from_secs(5), ask).await;

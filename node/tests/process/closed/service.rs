@@ -145,3 +145,79 @@ async fn service_joins_is_refused_and_leaves() {
     assert!(!unit.exists());
     assert_has(&server.text("--socket n/s members").await, "left");
 }
+
+const INVALID: &str = "listen = [\"/ip4/127.0.0.1/tcp/4801\"]\nlimits.up = 0\n";
+
+/// Runs the package's script as after an upgrade, with the tested program. Returns its errors.
+async fn upgrade_package(root: &Bench) -> String {
+    let programs = format!("PATH={}", root.program.parent().unwrap().display());
+    let script = include_str!("../../../package/debian/postinst");
+    let mut command = tokio::process::Command::new("sh");
+    command
+        .args(["-c", &script.replace("PATH=/usr/bin", &programs)])
+        .args(["postinst", "configure", "0.4.0"])
+        .env("PATH", "/run/bin:/usr/bin:/bin")
+        .env("NODE", &root.program)
+        // The service does not get this variable, so the check must not use it.
+        .env("OPUS_CONFIG", "/no/such/file");
+
+    let output = ends("postinst", command.output()).await.unwrap();
+    assert_eq!(code(&output), 0, "{}", errors(&output));
+    errors(&output)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
+async fn invalid_setting_leaves_the_old_service_running() {
+    if !Namespaces::ALL.enter().await {
+        return;
+    }
+    prepare_system();
+    let invoke = "/run/bin/deb-systemd-invoke";
+    fs::write(invoke, "#!/bin/sh\nexec systemctl restart\n").unwrap();
+    fs::set_permissions(invoke, fs::Permissions::from_mode(0o755)).unwrap();
+
+    let root = Bench::new();
+    run(&root, "service install", 0).await;
+    let pid = || fs::read_to_string("/run/pid").unwrap();
+    let old = pid();
+
+    fs::write("/etc/opus/opus.toml", INVALID).unwrap();
+    let refused = errors(&run(&root, "service install", 1).await);
+    for message in [refused, upgrade_package(&root).await] {
+        assert_has(&message, "/etc/opus/opus.toml, line 2");
+        assert_has(&message, "below the minimum");
+    }
+    assert_eq!(pid(), old);
+    run(&root, "--socket /run/opus/main.sock peers", 0).await;
+
+    // An unknown key is only a warning.
+    fs::write(
+        "/etc/opus/opus.toml",
+        INVALID.replace("limits.up", "colour"),
+    )
+    .unwrap();
+    assert_has(&upgrade_package(&root).await, "unknown key colour");
+    assert_ne!(pid(), old);
+    run(&root, "--socket /run/opus/main.sock peers", 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
+async fn invalid_setting_leaves_a_node_started_by_hand_running() {
+    if !Namespaces::ALL.enter().await {
+        return;
+    }
+    prepare_system();
+    let root = Bench::new();
+    let mut by_hand = crate::bench::Process::spawn(&mut root.command("create"), &root.path("hand"));
+    by_hand.logs("is a member").await;
+    let before = status(&root).await;
+
+    fs::write(root.path(".config/opus/opus.toml"), INVALID).unwrap();
+    let refused = errors(&run(&root, "service install", 1).await);
+
+    assert_has(&refused, ".config/opus/opus.toml, line 2");
+    assert_eq!(status(&root).await["socket"], before["socket"]);
+    assert!(!Path::new("/var/lib/opus").exists());
+}

@@ -8,7 +8,7 @@ use opus_ipc::{
     client::{CallError, Client, Items},
     message::{
         AppDetach, As, AttachParams, Attached, Code, Frame, FramesFlush, FramesRecv, FramesSend,
-        Member, MemberEvent, MemberState, MembersParams, OverlayShow, SendParams, Sent,
+        Member, MemberEvent, MemberState, MembershipWatch, OverlayShow, Sent,
     },
 };
 
@@ -111,9 +111,9 @@ impl Program {
     pub(crate) async fn send_with(
         &self,
         data: impl Into<Bytes>,
-        change: impl FnOnce(&mut SendParams),
+        change: impl FnOnce(&mut FramesSend),
     ) -> Result<Sent, CallError> {
-        let mut params = SendParams::from(FramesSend::of(self.att, vec![data.into()], false));
+        let mut params = FramesSend::of(self.att, vec![data.into()], false);
         change(&mut params);
         ends("a send", self.client.call(&params)).await
     }
@@ -149,7 +149,7 @@ impl Program {
 
     /// Watches the members until the list is complete and `is_expected`.
     pub(crate) async fn members(&self, is_expected: impl Fn(&Members) -> bool) -> Members {
-        let params = MembersParams::new(self.att);
+        let params = MembershipWatch { att: self.att };
         let mut items = self.client.watch(&params).await.unwrap();
         let (mut members, mut is_synced) = (Members::default(), false);
         while !(is_synced && is_expected(&members)) {

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use opus_ipc::message::{As, OverlayShow, OverlayView, ReportParams, Status};
+use opus_ipc::message::{AppReport, As, OverlayShow, OverlayView, Status};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use socket2::SockRef;
@@ -147,7 +147,7 @@ impl Outputs {
         let report = json!({
             "att": attached.att, "period_ms": 1_000, "served": 1, "in_time": 1, "hist": [[1, 1]],
         });
-        let report: ReportParams = serde_json::from_value(report).unwrap();
+        let report: AppReport = serde_json::from_value(report).unwrap();
         replica.call(&report).await.unwrap();
 
         let page = self.nodes[0].status().await.page.unwrap();

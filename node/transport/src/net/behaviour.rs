@@ -13,7 +13,7 @@ use libp2p::{
 };
 use opus_core::Seed;
 use opus_dicast::Dicast;
-use opus_fetch::{Spread, compat::Fetch};
+use opus_fetch::{Spread, module::Fetch};
 use opus_market::cell::Trader;
 use opus_member::RosterGossip;
 use opus_overlay::Overlay;

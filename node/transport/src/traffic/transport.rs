@@ -22,7 +22,7 @@ use libp2p::{
     ping, relay,
 };
 use opus_core::{Machine, NodeId};
-use opus_fetch::{Spread, compat::Fetch};
+use opus_fetch::{Spread, module::Fetch};
 use opus_swarm::{
     frames,
     meter::{Priority, Route, Transport::Yamux, Zone},

@@ -59,8 +59,8 @@ impl SiteRelease {
         let paths = manifest.files().iter().map(|file| &file.path).zip(0..);
         Ok(Self {
             digest,
-            redirects: Redirects::parse(&redirects)?,
-            headers: HeaderRules::parse(&headers)?,
+            redirects: Redirects::parse(opus_text::decode_stored(&redirects).as_bytes())?,
+            headers: HeaderRules::parse(opus_text::decode_stored(&headers).as_bytes())?,
             facts: paths.clone().map(|_| OnceLock::new()).collect(),
             composed: paths
                 .filter(|(path, _)| !is_nfc(path))

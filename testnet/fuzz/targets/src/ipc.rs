@@ -12,13 +12,12 @@ use opus_ipc::{
     message::{FromClient, FromNode},
     seal::{Place, Seal, SharedKey},
     tunnel::BlockReader,
-    vectors::{ADDED_TYPES, FIRST_TYPES},
+    vectors::TYPES,
     wire,
 };
 
 /// Parses a byte stream as frames in both directions and round-trips their bodies.
 pub fn frames(bytes: &[u8]) -> bool {
-    let types = || FIRST_TYPES.iter().chain(ADDED_TYPES);
     let mut buffer = BytesMut::from(bytes);
     let mut is_valid = false;
     while let Ok(Some(item)) = wire::split(&mut buffer, wire::FRAME_MAX) {
@@ -26,7 +25,7 @@ pub fn frames(bytes: &[u8]) -> bool {
             let again = FromClient::read(&written(|out| frame.write(out)));
             assert_eq!(again.as_ref(), Ok(&frame));
             if let FromClient::Req { method, params, .. } = &frame {
-                for types in types().filter(|types| types.method == method.name()) {
+                for types in TYPES.iter().filter(|types| types.method == method.name()) {
                     body(types.params, params);
                 }
             }
@@ -37,7 +36,7 @@ pub fn frames(bytes: &[u8]) -> bool {
             assert_eq!(again.as_ref(), Ok(&frame));
             // A reply does not name its method.
             if let FromNode::Res { result: raw, .. } | FromNode::Item { item: raw, .. } = &frame {
-                for types in types() {
+                for types in TYPES {
                     body(types.reply, raw);
                 }
             }

@@ -54,7 +54,7 @@ pub const TARGETS: &[Target] = &[
         codec::message::<opus_market::exchange::Message>,
     ),
     ("spread_wire", codec::message::<opus_fetch::Message>),
-    ("fetch_wire", codec::message::<opus_fetch::compat::Message>),
+    ("fetch_wire", codec::message::<opus_fetch::module::Message>),
     (
         "gateway_wire",
         codec::message::<opus_site::gateways::GatewayReport>,

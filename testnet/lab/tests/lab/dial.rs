@@ -6,7 +6,7 @@ use futures::StreamExt;
 use libp2p::{Swarm, core::transport::MemoryTransport, identity::Keypair, multiaddr::Protocol};
 use opus_core::{Contact, NodeId, Seed, datagram};
 use opus_dicast::Dicast;
-use opus_fetch::compat::Fetch;
+use opus_fetch::module::Fetch;
 use opus_lab::{EmulatedTransport, OnLinks, Wires};
 use opus_market::{cell as trader, cell::Trader};
 use opus_model::Matrix;
@@ -47,7 +47,7 @@ fn node(index: usize, wires: &Wires) -> (NodeId, Swarm<Behaviour>) {
         overlay: Overlay::new(id, opus_overlay::Config::default(), rng("overlay")),
         site: Site::new(opus_site::Config::default(), Contact::bare(id), 1, seed),
         trader: Trader::new(trader::Config::default(), id, rng("trader")),
-        fetch: Fetch::new(opus_fetch::compat::Config::default(), rng("fetch")),
+        fetch: Fetch::new(opus_fetch::module::Config::default(), rng("fetch")),
         data: Arc::new(Data::new(
             Forward::new(opus_relay::Config::default(), id),
             clock,

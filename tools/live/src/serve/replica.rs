@@ -9,7 +9,9 @@ use std::{
 use opus_ipc::{
     Code,
     client::{Attachment, CallError, Client},
-    message::{AppReport, As, AttachParams, MemberEvent, MemberState, Proto, ServedPort},
+    message::{
+        AppReport, As, AttachParams, MemberEvent, MemberState, Proto, ServedPort, WorkReport,
+    },
 };
 use tokio::{
     sync::watch,
@@ -96,14 +98,14 @@ impl Reporter {
             let att = attachment.reattach().await?.att;
             let requests = site.requests.load(Relaxed);
             let served = requests - std::mem::replace(&mut reported, requests);
-            let report = AppReport {
-                att,
+            let work = WorkReport {
                 period_ms: PERIOD_MS,
                 served,
                 in_time: served,
                 hist: None,
                 load: Some(site.load().fraction().min(1.0)),
             };
+            let report = AppReport::work(att, work);
             match self.client.call(&report).await {
                 Err(CallError::Fault(it)) if matches!(it.code, Code::Busy | Code::Unavailable) => {}
                 result => drop(result?),

@@ -116,7 +116,7 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-keys", "node/keys", Kind::Plain, "text"),
     room("opus-store", "node/store", Kind::Plain, "apps core features ipc"),
     room("opus-apphost", "node/apphost", Kind::Plain,
-        "apps content core features fetch ipc places web text"),
+        "apps content core features fetch ipc keys places web text"),
     room("opus-web", "node/web", Kind::Plain, "content fetch http ipc places"),
     room("opus-config", "node/config", Kind::Network, "apps core ipc keys overlay site swarm text"),
     room("opus-transport", "node/transport", Kind::Network,

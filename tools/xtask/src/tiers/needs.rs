@@ -80,7 +80,7 @@ fn script(need: &str) -> &'static str {
             "command -v nginx && test -f /usr/lib/nginx/modules/ngx_rtmp_module.so"
         }
         // Each tier builds the whole workspace.
-        "opus-apphost" => "true",
+        "opus-apphost" | "opus-live" => "true",
         _ => r#"command -v "$0""#,
     }
 }

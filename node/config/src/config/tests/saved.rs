@@ -47,18 +47,24 @@ fn saved_variants_have_the_same_result() {
             .replace("FALSE", "false"),
         CLEAN.replace("[\"203.0.113.0/24\"]", "\"203.0.113.0/24\""),
     ];
-    let encodings: [Vec<u8>; 4] = [
+    let encodings: [Vec<u8>; 2] = [
         marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-        CLEAN.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-        CLEAN
-            .chars()
-            .map(|letter| u8::try_from(letter).unwrap())
-            .collect(),
     ];
     for bytes in texts.map(String::into_bytes).into_iter().chain(encodings) {
         let shown = String::from_utf8_lossy(&bytes);
         assert_eq!(load(&bytes).map(|it| it.0), Ok(expected.clone()), "{shown}");
+    }
+}
+
+#[test]
+fn other_encodings_are_refused_with_line_and_remedy() {
+    let unmarked: Vec<u8> = CLEAN.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [&unmarked[..], b"# Caf\xe9"] {
+        let error = load(bytes).unwrap_err();
+        for part in ["FILE", "line 1", "save the file as UTF-8"] {
+            assert!(error.contains(part), "{error}");
+        }
     }
 }
 

@@ -200,7 +200,7 @@ impl Core {
         behaviour
             .opus
             .fetch
-            .command(opus_fetch::compat::Command::PassOn(accepts));
+            .command(opus_fetch::module::Command::PassOn(accepts));
         behaviour
             .links
             .addresses
@@ -336,7 +336,7 @@ impl Core {
             .behaviour()
             .opus
             .fetch
-            .command(opus_fetch::compat::Command::Hold(bytes));
+            .command(opus_fetch::module::Command::Hold(bytes));
     }
 
     /// Changes the slots and the reserve price that the node offers.

@@ -3,7 +3,7 @@
 use libp2p::PeerId;
 use opus_core::Contact;
 use opus_dicast::Event as DicastEvent;
-use opus_fetch::compat::Event as FetchEvent;
+use opus_fetch::module::Event as FetchEvent;
 use opus_site::{Event as SiteEvent, access, help};
 use opus_stack::wiring::{self, SiteOutput};
 use opus_swarm::Event as SwarmOutput;

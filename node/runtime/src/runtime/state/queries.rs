@@ -6,7 +6,7 @@ use libp2p::{Multiaddr, PeerId, multiaddr::Protocol};
 use opus_apps::{AppRef, Permit, Spec};
 use opus_core::{Contact, Machine, NodeId, OverlayId, Time};
 use opus_dicast::Dicast;
-use opus_fetch::compat::Fetch;
+use opus_fetch::module::Fetch;
 use opus_ipc::message::Availability;
 use opus_market::{
     cell::{AppTerms, Trader},
