@@ -6,5 +6,5 @@ use std::process::ExitCode;
 mod allocator;
 
 fn main() -> ExitCode {
-    opus_node::cli::main()
+    opus_cli::main()
 }

@@ -8,7 +8,7 @@ const TABLES: &[&[Target]] = &[
     #[cfg(feature = "node")]
     opus_live::fuzz::TARGETS,
     #[cfg(feature = "node")]
-    opus_node::fuzz::TARGETS,
+    opus_daemon::fuzz::TARGETS,
     #[cfg(feature = "node")]
     opus_runtime::fuzz::TARGETS,
 ];

@@ -18,7 +18,6 @@ use tokio::{task::spawn_blocking, time::sleep};
 
 use self::{files::StoreFiles, links::Links};
 use crate::{
-    page::words::Unit,
     runtime::{Core, Handle, Level, Stopped},
     specs::Specs,
     sys,
@@ -219,7 +218,7 @@ impl NodeEnvironment {
         self.files
             .check_room(overlay, bytes_max)
             .map_err(|missing| {
-                let missing = Unit::Bytes.about(missing);
+                let missing = opus_config::units::about(missing);
                 format!(
                     "it lacks {missing} of disk to reserve three times the quota; raise `opus-node \
                  limit --disk` there, or lower --state-max"

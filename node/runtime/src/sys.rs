@@ -4,7 +4,8 @@ pub(crate) mod diag;
 pub(crate) mod listeners;
 pub(crate) mod pipe;
 
-pub(crate) use std::os::fd::{AsFd, BorrowedFd};
+pub use std::os::fd::AsFd;
+pub(crate) use std::os::fd::BorrowedFd;
 use std::{
     io,
     net::{SocketAddr, UdpSocket},

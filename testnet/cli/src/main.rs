@@ -72,7 +72,7 @@ fn main() -> ExitCode {
     let name = std::env::args_os().next();
     if name.is_some_and(|name| Path::new(&name).file_name() == Some("opus-node".as_ref())) {
         disable_huge_pages();
-        return opus_node::cli::main();
+        return opus_cli::main();
     }
     let log_variable = std::env::var_os("OPUS_LOG").map_or("RUST_LOG", |_| "OPUS_LOG");
     tracing_subscriber::fmt()

@@ -10,17 +10,13 @@ use std::{
 
 use futures::future::join;
 use libp2p::{Multiaddr, core::transport::MemoryTransport, identity::Keypair, multiaddr::Protocol};
+use opus_api::service::{NodeService, ProcessInfo};
 use opus_config::state::{StateDir, StateError};
 use opus_core::{NodeId, Seed};
 use opus_ipc::serve::{About, Roles, Server};
 use opus_member::{Admission, Ticket};
 use opus_net::Network;
-use opus_runtime::{
-    Core, Handle, Parts, Runtime,
-    admission::Gatekeeper,
-    service::{NodeService, ProcessInfo},
-    tunnel,
-};
+use opus_runtime::{Core, Handle, Parts, Runtime, admission::Gatekeeper, tunnel};
 use opus_site::DirectoryCommand;
 use opus_transport::{
     net::{Guard, NetOptions, addr::Policy, limits::AddressLimits, transport},

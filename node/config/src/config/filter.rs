@@ -16,8 +16,17 @@ const TARGETS: [&str; 8] = [
     "netlink",
 ];
 
-/// The crates besides `opus_node` that make up the daemon.
-const NODE_PARTS: [&str; 3] = ["opus_config", "opus_transport", "opus_runtime"];
+/// The crates that make up the program, and for which `opus_node` stands.
+const NODE_PARTS: [&str; 8] = [
+    "opus_api",
+    "opus_cli",
+    "opus_config",
+    "opus_daemon",
+    "opus_gateway",
+    "opus_runner",
+    "opus_runtime",
+    "opus_transport",
+];
 
 /// Checks a filter, and returns it in lower case and without spaces.
 ///

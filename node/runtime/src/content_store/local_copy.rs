@@ -21,7 +21,6 @@ use super::{
 };
 use crate::{
     hosting::{Held, MirrorJob, RunState},
-    page::words::Unit,
     runtime::content::HostedApp,
 };
 
@@ -484,8 +483,8 @@ fn no_room() -> io::Error {
 }
 
 fn lacks_room(shortage: RoomShortage) -> String {
-    let needed = Unit::Bytes.about(shortage.needed_bytes);
-    let room = Unit::Bytes.about(shortage.free_bytes);
+    let needed = opus_config::units::about(shortage.needed_bytes);
+    let room = opus_config::units::about(shortage.free_bytes);
     format!(
         "it needs at least {needed} more, but has room for {room}: its disk is nearly full, or \
          limits.disk is reached"

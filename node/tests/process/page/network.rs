@@ -1,10 +1,10 @@
 //! The network on the page, in `overlays --tree` and in `ping`.
 
+use opus_api::page::{render, sample};
 use opus_ipc::{
     client::Client,
     message::{As, OverlayShow},
 };
-use opus_runtime::page::{render, sample};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::{

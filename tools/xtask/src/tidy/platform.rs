@@ -10,7 +10,7 @@ const PLATFORM: Rule = Rule {
 
 /// The sandbox, and the tools that test, measure and package on Linux.
 const EXEMPT: [&str; 4] = [
-    "node/src/runner/confine",
+    "node/runner/src/confine",
     "testnet/",
     "tools/bench/",
     "tools/xtask/",

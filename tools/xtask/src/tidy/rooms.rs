@@ -1,8 +1,8 @@
 //! Checks crate dependencies against the direction table of docs/internals/architecture.md.
 //!
 //! `model` and `core` <- the protocols <- `site`; `core` <- `swarm` -> libp2p; all of them <-
-//! `node`; `core`, `site`, `net` <- `sim`; `config` <- `transport` <- `runtime` <- `node`;
-//! `runtime` and `net` <- `lab`.
+//! `node`; `core`, `site`, `net` <- `sim`; `config` <- `transport` <- `runtime` <- `api`,
+//! `gateway`, `runner` <- `daemon` <- `cli` <- `node`; `api` and `net` <- `lab`.
 
 use std::collections::BTreeMap;
 
@@ -124,13 +124,25 @@ pub(super) const ROOMS: &[Room] = &[
          swarm"),
     room("opus-poll", "node/poll", Kind::Network, "transport"),
     room("opus-runtime", "node/runtime", Kind::Network,
-        "apps config core dicast fetch fuzz-targets ipc market model overlay probe relay site \
-         congestion content http keys member places poll stack store swarm transport tunnel text \
-         web"),
+        "apps config congestion content core dicast fetch fuzz-targets ipc keys market member \
+         model overlay places poll probe relay site stack store swarm text transport tunnel web"),
+    room("opus-api", "node/api", Kind::Network,
+        "apps config core dicast fetch http ipc keys market member model overlay places relay \
+         runtime site store swarm transport tunnel"),
+    room("opus-gateway", "node/gateway", Kind::Network,
+        "apps config core fetch http places runtime site swarm tls transport web"),
+    room("opus-runner", "node/runner", Kind::Network,
+        "api apps config content core fetch ipc keys places runtime site swarm text tls \
+         transport"),
+    room("opus-daemon", "node/daemon", Kind::Network,
+        "api apps config content core fetch fuzz-targets gateway http ipc keys market member \
+         model places probe runner runtime site swarm text tls transport"),
+    room("opus-cli", "node/cli", Kind::Network,
+        "api apps config content core daemon features fetch gateway ipc keys member model \
+         places runner runtime site swarm text tls transport"),
     room("opus-node", "node", Kind::Network,
-        "apps config content core features fetch fuzz-targets harness member \
-         ipc keys market model probe relay runtime samples \
-         http places site swarm tls transport web text"),
+        "api apps cli config core fetch harness ipc market model probe relay runtime samples \
+         swarm transport"),
     room("opus-chaos", "testnet/chaos", Kind::Pure, "core"),
     room("opus-harness", "testnet/harness", Kind::Plain, "apps chaos core ipc"),
     room("opus-net", "testnet/net", Kind::Pure, "core model"),
@@ -139,7 +151,7 @@ pub(super) const ROOMS: &[Room] = &[
         "apps chaos core crowd dicast fetch market member model net optimum overlay probe relay \
          site stack tunnel"),
     room("opus-lab", "testnet/lab", Kind::Network,
-        "apps chaos core dicast fetch harness ipc market model net overlay probe relay runtime \
+        "api apps chaos core dicast fetch harness ipc market model net overlay probe relay runtime \
          config member samples site swarm transport"),
     room("opus-store-lab", "testnet/store", Kind::Plain, "apps core ipc store"),
     room("opus-report", "testnet/report", Kind::Network, "lab model"),
@@ -147,7 +159,7 @@ pub(super) const ROOMS: &[Room] = &[
         "apps config content core ipc lab model net report runtime samples"),
     room("opus-netns", "testnet/netns", Kind::Plain, "chaos harness ipc"),
     room("opus-testnet", "testnet/cli", Kind::Network,
-        "apps core demo dicast ipc lab market model net netns node optimum relay report runtime \
+        "apps core demo dicast ipc lab market model net netns cli optimum relay report runtime \
          samples sim site stack store-lab swarm transport text"),
     room("opus-fuzz-targets", "testnet/fuzz/targets", Kind::Plain,
         "apps core crowd dicast fetch ipc market model overlay probe relay samples site stack"),

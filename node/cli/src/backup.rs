@@ -1,0 +1,303 @@
+//! `backup` and `restore`.
+
+use std::path::{Path, PathBuf};
+
+use opus_api::page::words::{Unit, count, span};
+use opus_config::{
+    BaseDirectories, JOINED_FILE, Sources,
+    identity::{self, Identity},
+    keys,
+    layers::Values,
+    owner,
+    wall_clock::since_1970,
+};
+use opus_daemon::backup::{
+    BackupError, BackupHeader, NodePlaces, RestoreMode, VerifiedBackup, pack,
+};
+use opus_ipc::message::{ConfigView, NodeConfig, network::NetworkUpdate};
+use serde_json::json;
+
+use super::{
+    args::{Global, NodeArgs},
+    connect::{connect, names_node},
+    executor::blocking,
+    exit::{Exit, Failure},
+    join, network_key,
+    output::{Output, note, warn},
+    service::{self, ServiceChoice},
+    sources::sources,
+    state::has_stores,
+};
+
+/// Options of `backup`.
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct BackupArgs {
+    /// The file to write. It contains secret keys, but no stores: state export saves those
+    file: PathBuf,
+}
+
+/// Options of `restore`.
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct RestoreArgs {
+    /// A file from `opus-node backup`
+    file: PathBuf,
+    /// Set another node's identity and keys aside, instead of refusing
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    service: ServiceChoice,
+}
+
+/// Writes the running node, or else the one that would start, into one file.
+pub(super) fn backup(
+    global: &Global,
+    args: &BackupArgs,
+    output: &mut Output,
+) -> Result<Exit, Failure> {
+    let settings = settings_of_node(global)?;
+    let header = header_of(&settings, &BaseDirectories::of_process())?;
+    let summary = pack(&header, &args.file).map_err(Failure::of_backup)?;
+
+    let has_network_key = summary.keys.iter().any(|name| name == "network.key");
+    if settings.text(keys::NETWORK_KEY.name).is_some() && !has_network_key {
+        note("the network's key is not at this machine's default place, so the backup lacks it");
+    }
+    let is_owner = summary.keys.iter().any(|name| name == "owner.key");
+    if is_owner || has_stores(&header.places.data_dir) {
+        note(
+            "the backup leaves out the stores of applications: a restored node fetches them from \
+             their other hosts, and `opus-node state export` saves one",
+        );
+    }
+    note("the backup is secret, and not encrypted; keep it away from this machine");
+
+    let document = json!({
+        "file": args.file, "peer_id": header.peer, "network": header.network,
+        "files": summary.files, "bytes": summary.bytes, "keys": summary.keys,
+    });
+    output.done(&document, |to| {
+        let (files, size) = (
+            count(summary.files, "file"),
+            Unit::Bytes.about(summary.bytes),
+        );
+        let keys = [&[identity::FILE.to_owned()][..], &summary.keys]
+            .concat()
+            .join(", ");
+        writeln!(
+            to,
+            "saved {files}, {size}, of the node {}\nkeys: {keys}",
+            header.peer
+        )
+    })
+}
+
+/// Puts a backup where this user's node, or the service, finds it.
+pub(super) fn restore(
+    global: &Global,
+    args: &RestoreArgs,
+    output: &mut Output,
+) -> Result<Exit, Failure> {
+    let refused = |error: BackupError| {
+        let mut failure = Failure::of_backup(error);
+        failure.message = format!(
+            "cannot restore {}: {}",
+            args.file.display(),
+            failure.message
+        );
+        failure
+    };
+    let backup = VerifiedBackup::open(&args.file).map_err(refused)?;
+    let header = &backup.header;
+
+    let installer = args.service.installer(global, "restore FILE")?;
+    let places = match &installer {
+        Some(installer) => installer.places(&header.network)?,
+        None => places_for(
+            sources(global, &NodeArgs::default(), Values::new())?,
+            &header.network,
+        )?,
+    };
+    let mode = if args.force {
+        RestoreMode::Forced
+    } else {
+        RestoreMode::Careful
+    };
+    let replaced = backup.restore(&places, mode).map_err(refused)?;
+
+    for path in &replaced {
+        note(&format!("what was there before is now {}", path.display()));
+    }
+    for (old, new) in backup.external(&places) {
+        note(&format!(
+            "what {} held is now in {}",
+            old.display(),
+            new.display()
+        ));
+    }
+    let age = span(since_1970().as_secs().saturating_sub(header.created_s));
+    note(&format!(
+        "the backup is {age} old; the original must not run again"
+    ));
+
+    if let Some(installer) = installer {
+        installer.take_over(&places)?;
+        installer.report(&installer.start(None)?)?;
+    } else {
+        note("start the node with `opus-node run`");
+    }
+
+    let document = json!({
+        "peer_id": header.peer, "network": header.network, "created": header.created_s,
+        "data_dir": places.data_dir, "replaced": replaced,
+    });
+    output.done(&document, |to| {
+        writeln!(
+            to,
+            "restored the node {} to {}",
+            header.peer,
+            places.data_dir.display()
+        )
+    })
+}
+
+/// Describes the node with these `settings`. `directories`: those of its user.
+pub(super) fn header_of(
+    settings: &ConfigView,
+    directories: &BaseDirectories,
+) -> Result<BackupHeader, Failure> {
+    let no_home = || Failure::usage("there is no home directory; set HOME");
+    let data_dir = settings.path(keys::DATA_DIR.name).ok_or_else(no_home)?;
+    let identity = Identity::load(&data_dir.join(identity::FILE)).map_err(|error| {
+        Failure::from(error).help("run this as the node's user, or with sudo for the service")
+    })?;
+
+    let mut files = setting_files(settings);
+    let config_dir = match files.iter().find(|file| file.ends_with(JOINED_FILE)) {
+        Some(joined) => joined.parent().map(Path::to_owned),
+        None if service::is_system_node(&data_dir) => Some(opus_config::SYSTEM_CONFIG_DIR.into()),
+        None => directories.config_dir(),
+    };
+    let config_dir = config_dir.ok_or_else(no_home)?;
+
+    files.extend(settings.path(keys::PSK_FILE.name));
+    files.retain(|file| {
+        file.parent() != Some(&config_dir) && *file != data_dir.join(owner::FILE) && file.is_file()
+    });
+    files.sort();
+    files.dedup();
+
+    let places = NodePlaces {
+        key_dir: network_key::key_dir(directories).unwrap_or_else(|| config_dir.clone()),
+        home: directories.home.clone(),
+        config_dir,
+        data_dir,
+    };
+    Ok(BackupHeader {
+        network: settings
+            .text(keys::NETWORK.name)
+            .unwrap_or_default()
+            .to_owned(),
+        peer: identity.peer().to_string(),
+        created_s: since_1970().as_secs(),
+        places,
+        external: files,
+        other_key_dir: service::sudo_user_directories().and_then(|caller| caller.config_dir()),
+    })
+}
+
+/// The settings of the running node, or else of the next start.
+pub(super) fn settings_of_node(global: &Global) -> Result<ConfigView, Failure> {
+    let running = blocking(async {
+        let client = connect(global).await?;
+        let settings = client.call(&NodeConfig {}).await?;
+        if settings.text(keys::NETWORK_KEY.name).is_some() {
+            // An empty update stores all that the node has learnt.
+            if let Err(error) = client.update_network(&NetworkUpdate::default()).await {
+                warn(&format!(
+                    "the latest changes of the membership are not stored: {error}"
+                ));
+            }
+        }
+        Ok(settings)
+    });
+    match running {
+        Err(failure) if failure.exit == Exit::NoNode => {}
+        running => return running,
+    }
+
+    let own = view_of(&sources(global, &NodeArgs::default(), Values::new())?);
+    let service = view_of(&service::system_sources());
+    let is_service = !names_node(global) && !has_identity(&own) && has_identity(&service);
+    Ok(if is_service { service } else { own })
+}
+
+/// The settings of `sources`, as a running node would report them.
+pub(super) fn view_of(sources: &Sources) -> ConfigView {
+    let working_dir = std::env::current_dir().unwrap_or_default();
+    ConfigView {
+        settings: opus_config::load_leniently(sources).0.settings(),
+        working_dir: working_dir.display().to_string(),
+    }
+}
+
+pub(super) fn has_identity(settings: &ConfigView) -> bool {
+    let dir = settings.path(keys::DATA_DIR.name);
+    dir.is_some_and(|dir| dir.join(identity::FILE).exists())
+}
+
+/// The directories that a node of `network` has with these `sources`.
+pub(super) fn places_for(sources: Sources, network: &str) -> Result<NodePlaces, Failure> {
+    let config_dir = join::config_dir(&sources)?;
+    let home = sources.directories.home.clone();
+    let mut sources = join::without_invitations(sources);
+
+    let given = sources.flags.insert(keys::NETWORK.key, network.into());
+    if given.is_some_and(|given| given.as_str() != Some(network)) {
+        let message = format!("the backup is of the network {network:?}; nothing has changed");
+        return Err(Failure::failed(message));
+    }
+
+    let (merged, _) = opus_config::load_leniently(&sources);
+    let data_dir = merged.get(&keys::DATA_DIR);
+    let data_dir = data_dir
+        .ok_or_else(|| Failure::failed("the backup names no valid network; nothing has changed"))?;
+    Ok(NodePlaces {
+        key_dir: config_dir.clone(),
+        data_dir: std::path::absolute(&data_dir).unwrap_or(data_dir),
+        config_dir,
+        home,
+    })
+}
+
+/// The files from which `settings` stem.
+pub(super) fn setting_files(settings: &ConfigView) -> Vec<PathBuf> {
+    let origins = settings
+        .settings
+        .iter()
+        .map(|setting| Path::new(&settings.working_dir).join(&setting.origin));
+    origins.filter(|path| path.is_file()).collect()
+}
+
+impl Failure {
+    pub(super) fn of_backup(error: BackupError) -> Self {
+        let failure = Self::failed(error.to_string());
+        match error {
+            BackupError::OtherKey(_) => failure
+                .help("restore it under another user, or add --force, which sets that key aside"),
+            BackupError::OtherNetwork(_) => failure
+                .help("restore it under another user, or add --force, which sets that file aside"),
+            BackupError::Running(_) => {
+                failure.help("stop it with opus-node drain, then repeat this command")
+            }
+            BackupError::Disk { error, .. }
+                if error.kind() == std::io::ErrorKind::PermissionDenied =>
+            {
+                Self::new(Exit::Denied, failure.message)
+            }
+            BackupError::Foreign
+            | BackupError::Damaged
+            | BackupError::Newer
+            | BackupError::Disk { .. } => failure,
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! `service install` and `service uninstall`.
+//!
+//! Standard output carries only the unit, so that it can be piped to a file. Everything is
+//! validated before the first change, and a repeated installation updates the service.
+
+mod hand_over;
+mod installer;
+mod manager;
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use opus_config::{BaseDirectories, Config, JOINED_FILE, SYSTEM_CONFIG_DIR, Sources};
+use opus_daemon::{
+    invite::{Access, Invite},
+    systemd::{self, Scope, Unit, UnitError},
+};
+use opus_ipc::endpoint::SYSTEM_DIR;
+use serde_json::json;
+
+use self::manager::Manager;
+pub(super) use self::{hand_over::sudo_user_directories, installer::Installer};
+use super::{
+    args::{Global, RunArgs},
+    exit::{Exit, Failure},
+    output::{Output, note, print_error},
+    sources::run_flags,
+};
+
+/// The system service's data directory, `StateDirectory` in its unit.
+const STATE_DIR: &str = "/var/lib/opus";
+
+/// The options of commands that can install the service instead of running a node.
+#[derive(Args, Clone, Copy, Debug)]
+pub(super) struct ServiceChoice {
+    /// Run the node as a system service, and return once it runs; needs root
+    #[arg(long)]
+    service: bool,
+    /// With --service: a service of your own user; needs no root
+    #[arg(long, requires = "service")]
+    user: bool,
+}
+
+/// Options of `service`.
+#[derive(Debug, Args)]
+pub(super) struct ServiceArgs {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Install the node as a service of systemd, start it, and print its unit
+    Install(InstallArgs),
+    /// Stop the service and remove its unit; the identity and the settings stay
+    Uninstall {
+        /// Remove your own service instead of the system's
+        #[arg(long)]
+        user: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+struct InstallArgs {
+    /// Join the network of this code, from `opus-node invite`
+    code: Option<String>,
+    /// Install a service of your own user; needs no root
+    #[arg(long)]
+    user: bool,
+    /// Only print the unit
+    #[arg(long)]
+    dry_run: bool,
+    /// Accept the code's proposals without asking
+    #[arg(long, short)]
+    yes: bool,
+}
+
+/// Installs or removes the service.
+pub(super) fn service(
+    global: &Global,
+    args: &ServiceArgs,
+    output: &mut Output,
+) -> Result<Exit, Failure> {
+    refuse_selectors(global)?;
+    match &args.action {
+        Action::Install(args) => install(args, output),
+        Action::Uninstall { user } => uninstall(scope(*user), output),
+    }
+}
+
+impl ServiceChoice {
+    /// `None` without `--service`. `foreground`: the command for a system without systemd.
+    pub(super) fn installer(
+        self,
+        global: &Global,
+        foreground: &str,
+    ) -> Result<Option<Installer>, Failure> {
+        if !self.service {
+            return Ok(None);
+        }
+        refuse_selectors(global)?;
+        Installer::new(scope(self.user), foreground).map(Some)
+    }
+
+    /// Errors: with `--service`, `run` has a setting, which the service would not get.
+    pub(super) fn refuse_settings(self, run: &RunArgs) -> Result<(), Failure> {
+        if self.service && !(run_flags(run).is_empty() && run.node.set.is_empty()) {
+            return Err(not_for_service("a setting on the command line"));
+        }
+        Ok(())
+    }
+}
+
+/// Whether the node in `data_dir` is that of the system service.
+pub(super) fn is_system_node(data_dir: &Path) -> bool {
+    data_dir == Path::new(STATE_DIR)
+}
+
+/// The sources of the system service's settings.
+pub(super) fn system_sources() -> Sources {
+    sources_of(directories(Scope::System))
+}
+
+/// Removes the service of a node that leaves its network, and would otherwise start an open one.
+pub(super) fn uninstall_if_node(data_dir: &Path, pid: Option<u32>) -> Result<(), Failure> {
+    if !systemd::is_booted() {
+        return Ok(());
+    }
+
+    let is_system = is_system_node(data_dir);
+    let manager = Manager::find(scope(!is_system))?;
+    let of_user = super::backup::view_of(&sources_of(directories(Scope::User)));
+    let is_stopped_service = manager.has_unit()
+        && of_user.path(opus_config::keys::DATA_DIR.name).as_deref() == Some(data_dir);
+    if is_system || is_stopped_service || pid.is_some_and(|pid| manager.runs(pid)) {
+        manager.require_rights()?;
+        manager.require_own_unit()?;
+        if manager.remove()? {
+            note(&format!("{} is stopped and uninstalled", systemd::UNIT));
+        }
+    }
+    Ok(())
+}
+
+fn refuse_selectors(global: &Global) -> Result<(), Failure> {
+    let given = [
+        ("--network", global.network.is_some()),
+        ("--socket", global.socket.is_some()),
+        ("--data-dir", global.data_dir.is_some()),
+        ("--config", global.config.is_some()),
+    ];
+    let flag = given.iter().find(|(_, is_given)| *is_given);
+    flag.map_or(Ok(()), |(flag, _)| Err(not_for_service(flag)))
+}
+
+fn not_for_service(what: &str) -> Failure {
+    Failure::usage(format!(
+        "{what} does not apply to the service, which takes its settings from a code and from \
+         {SYSTEM_CONFIG_DIR}/opus.toml (with --user also ~/.config/opus/opus.toml)"
+    ))
+}
+
+fn install(args: &InstallArgs, output: &mut Output) -> Result<Exit, Failure> {
+    let scope = scope(args.user);
+    let accept = |code| super::invite::accept(code, args.yes);
+    let invite = args.code.as_deref().map(accept).transpose()?;
+    let config = checked_config(scope, invite.as_ref())?;
+
+    let print = |output: &mut Output, text: &str, file: Option<&Path>| {
+        let document = json!({"name": systemd::UNIT, "unit": text, "file": file});
+        output.result(&document, |to| to.write_all(text.as_bytes()))?;
+        output.flush()
+    };
+    let text = unit(scope, &config)?.text();
+    if args.dry_run {
+        print(output, &text, None)?;
+        return Ok(Exit::Done);
+    }
+
+    let installer = Installer::new(scope, if invite.is_some() { "join CODE" } else { "run" })?;
+    installer.adopt_node()?;
+    let written = installer.write(invite.as_ref())?;
+    print(output, &written.unit, Some(&written.file))?;
+    print_error(&format!("the unit is {}", written.file.display()));
+
+    installer.restart()?;
+    installer.report(&written.config)?;
+    Ok(Exit::Done)
+}
+
+/// The configuration that the service will have. Warns if it cannot connect with it.
+fn checked_config(scope: Scope, invite: Option<&Invite>) -> Result<Config, Failure> {
+    let config = config(directories(scope), invite, &config_dir(scope)?)?;
+    let needs_key = invite.is_some_and(|invite| invite.access == Access::Private);
+    if needs_key
+        && config.net.psk_file.is_none()
+        && invite.is_some_and(|invite| !invite.addresses.is_empty())
+    {
+        super::output::warn(
+            "the network is private, and the code has no key, so the node cannot connect; set \
+             psk_file, or ask for a code from `opus-node invite --with-key`",
+        );
+    }
+    Ok(config)
+}
+
+fn config_dir(scope: Scope) -> Result<PathBuf, Failure> {
+    match scope {
+        Scope::System => Ok(SYSTEM_CONFIG_DIR.into()),
+        Scope::User => directories(scope).config_dir().ok_or_else(manager::no_home),
+    }
+}
+
+/// The files in `directories`, without the variables of this process.
+fn sources_of(directories: BaseDirectories) -> Sources {
+    Sources {
+        files: directories.config_files(),
+        directories,
+        ..Sources::default()
+    }
+}
+
+fn uninstall(scope: Scope, output: &mut Output) -> Result<Exit, Failure> {
+    let manager = Manager::find(scope)?;
+    manager.require_rights()?;
+    manager.require_own_unit()?;
+    let removed = manager.remove()?;
+    // A broken configuration must not prevent the removal.
+    let data_dir = config(directories(scope), None, Path::new("")).ok();
+    let data_dir = data_dir.map(|config| config.data_dir);
+    output.done(&json!({"removed": removed, "data_dir": data_dir}), |to| {
+        if !removed {
+            return writeln!(to, "{} is not installed", systemd::UNIT);
+        }
+        writeln!(to, "{} is stopped and uninstalled", systemd::UNIT)?;
+        let mut dirs = data_dir.iter();
+        dirs.try_for_each(|dir| writeln!(to, "the identity stays in {}", dir.display()))
+    })
+}
+
+fn unit(scope: Scope, config: &Config) -> Result<Unit, Failure> {
+    let refused = |error: UnitError| Failure::failed(error.to_string());
+    let program =
+        std::env::current_exe().map_err(Failure::cannot("find", "this program".as_ref()))?;
+    let mut unit = Unit::new(scope, &program, systemd::memory_bytes(config)).map_err(refused)?;
+    // The user's instance of systemd lacks the shell's variables, and would find another identity.
+    for variable in ["XDG_CONFIG_HOME", "XDG_DATA_HOME"] {
+        let dir = std::env::var_os(variable).map(PathBuf::from);
+        if let Some(dir) = dir.filter(|dir| scope == Scope::User && dir.is_absolute()) {
+            unit.set_directory(variable, &dir).map_err(refused)?;
+        }
+    }
+    Ok(unit)
+}
+
+const fn scope(user: bool) -> Scope {
+    if user { Scope::User } else { Scope::System }
+}
+
+/// The directories that the service will have.
+fn directories(scope: Scope) -> BaseDirectories {
+    match scope {
+        Scope::System => BaseDirectories {
+            home: Some(STATE_DIR.into()),
+            service_state: Some(STATE_DIR.into()),
+            service_runtime: Some(SYSTEM_DIR.into()),
+            ..BaseDirectories::default()
+        },
+        Scope::User => BaseDirectories {
+            service_state: None,
+            service_runtime: None,
+            ..BaseDirectories::of_process()
+        },
+    }
+}
+
+/// The configuration that the service will have, once `invite` is stored in `dir`. The variables
+/// of this process do not count: the service does not inherit them.
+fn config(
+    directories: BaseDirectories,
+    invite: Option<&Invite>,
+    dir: &Path,
+) -> Result<Config, Failure> {
+    let mut files = directories.config_files();
+    let mut joined = None;
+    if let Some(invite) = invite {
+        let unwritten = || Failure::cannot("write", "a temporary file".as_ref());
+        let file = joined.insert(tempfile::NamedTempFile::new().map_err(unwritten())?);
+        std::fs::write(file.path(), invite.to_toml(dir)).map_err(unwritten())?;
+        let own = dir.join(JOINED_FILE);
+        files.retain(|path| *path == own || !path.ends_with(JOINED_FILE));
+        for path in files.iter_mut().filter(|path| **path == own) {
+            file.path().clone_into(path);
+        }
+    }
+    let sources = Sources {
+        directories,
+        files,
+        ..Sources::default()
+    };
+    Ok(Config::load(&sources)?.0)
+}

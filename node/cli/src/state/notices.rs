@@ -1,0 +1,67 @@
+//! What other commands say about their effect on a store.
+
+use std::{fs, path::Path};
+
+use opus_apps::Spec;
+use opus_daemon::backup::STORES_DIR;
+use opus_ipc::client::Client;
+
+use crate::{connect::spec_of, output::warn};
+
+/// Whether the node in `data_dir` has a copy of any store.
+pub(crate) fn has_stores(data_dir: &Path) -> bool {
+    fs::read_dir(data_dir.join(STORES_DIR)).is_ok_and(|mut files| files.next().is_some())
+}
+
+/// Warns if a ban of `app` deletes a store. The ban itself reports errors.
+pub(crate) async fn warn_of_ban(client: &Client, app: &str) {
+    let Some(table) = spec_of(client, app).await.and_then(|spec| spec.state) else {
+        return;
+    };
+
+    if table.has_member(client.welcome().id) {
+        let effect = if table.members().count() == 1 {
+            "no other host has one, so the data is lost"
+        } else {
+            "its owner should move it to another host"
+        };
+        warn(&format!(
+            "the ban deletes this node's copy of the store of {app}; {effect}"
+        ));
+    }
+}
+
+/// Warns of each host of the store that `spec` revokes.
+pub(crate) fn warn_of_revoked_hosts(spec: &Spec) {
+    let hosts = spec.state.iter().flat_map(|table| &table.hosts);
+    for host in hosts.filter(|host| spec.revoked.contains(&host.0)) {
+        warn(&format!(
+            "{host} is revoked, but remains a host of the store, with all its data; replace it \
+             with `opus-node state create {} --host ...`, and then change the secrets",
+            spec.name
+        ));
+    }
+}
+
+/// Warns of what a spec from a file, which cannot have `[state]`, does to the store of `old`.
+pub(crate) fn warn_of_update(old: &Spec, new: &Spec) {
+    // The node refuses a version that drops `[content]`.
+    if old.state.is_none() || old.content.is_some() || old.retired || new.retired {
+        return;
+    }
+
+    if new.state.is_none() {
+        warn(&format!(
+            "this version lacks [state]; the hosts keep the store, and `opus-node state create {}` \
+             puts the table back",
+            new.name
+        ));
+    }
+    if new.serial() > old.serial() {
+        warn("the new serial also voids all permits to read and write the store");
+    }
+    warn_of_revoked_hosts(&Spec {
+        state: old.state.clone(),
+        ..new.clone()
+    });
+}

@@ -1,0 +1,207 @@
+//! Writes the messages of `subscribe` on a thread of its own, since a pipe may block indefinitely.
+//!
+//! The thread flushes whenever it has nothing to write. A regular file is opened at the first
+//! frame, so a command that receives nothing leaves it as it was.
+
+use std::{
+    fs::{self, File},
+    io::{self, BufWriter, Write},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use opus_text::terminal::Escaping;
+use tokio::{
+    sync::mpsc,
+    task::{JoinHandle, spawn_blocking},
+    time::sleep,
+};
+
+use crate::{
+    executor::Signals,
+    exit::Failure,
+    sys::{self, Errno, stdio},
+};
+
+/// Messages that wait for the thread. Overflow: the receiver waits.
+const QUEUE_MAX: usize = 64;
+
+/// Buffer for short messages, bytes. Longer ones are written directly.
+const BUFFER_BYTES: usize = 32 << 10;
+
+/// After a signal, the time for the reader of a pipe to take the rest.
+const PIPE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The destination of the messages.
+#[derive(Debug)]
+pub(super) struct Writer {
+    /// `None` stands for a frame without a message, which only opens the file.
+    queue: mpsc::Sender<Option<Bytes>>,
+    thread: JoinHandle<io::Result<()>>,
+    /// The destination, as errors name it.
+    name: String,
+    is_regular: bool,
+}
+
+/// The thread's part of a [`Writer`].
+#[derive(Debug)]
+struct Destination {
+    /// `None`: standard output.
+    path: Option<PathBuf>,
+    is_regular: bool,
+    append: bool,
+    lines: bool,
+}
+
+impl Writer {
+    /// Writes to `path`, or else to standard output. `lines` appends a newline to each message.
+    ///
+    /// Errors: `path` cannot be written. It is unchanged.
+    pub(super) fn start(path: Option<&Path>, append: bool, lines: bool) -> Result<Self, Failure> {
+        let name = path.map_or("the result".to_owned(), |path| path.display().to_string());
+        let is_regular = match path {
+            Some(path) => probe(path).map_err(|error| unwritable(&name, &error))?,
+            None => false,
+        };
+        let destination = Destination {
+            path: path.map(Path::to_owned),
+            is_regular,
+            append,
+            lines,
+        };
+        let (queue, messages) = mpsc::channel(QUEUE_MAX);
+        Ok(Self {
+            queue,
+            thread: spawn_blocking(move || destination.write_all(messages)),
+            name,
+            is_regular,
+        })
+    }
+
+    /// Queues a message. An error shows in [`Writer::failed`] and [`Writer::finish`].
+    pub(super) async fn write(&self, message: Option<Bytes>) {
+        drop(self.queue.send(message).await);
+    }
+
+    /// Returns when writing has failed.
+    pub(super) async fn failed(&self) {
+        self.queue.closed().await;
+    }
+
+    /// Writes the rest, and syncs a regular file. A signal ends the wait, and so does a pipe that
+    /// nobody reads if the command `is_stopping`.
+    pub(super) async fn finish(
+        self,
+        is_stopping: bool,
+        signals: &mut Signals,
+    ) -> Result<(), Failure> {
+        drop(self.queue);
+        let mut thread = self.thread;
+        let stopped = async {
+            if !is_stopping {
+                signals.next().await;
+            }
+            tokio::select! {
+                () = sleep(PIPE_TIMEOUT), if !self.is_regular => {}
+                _ = signals.next(), if !self.is_regular => {}
+                else => std::future::pending().await,
+            }
+        };
+        let written = tokio::select! {
+            biased;
+            joined = &mut thread => joined.unwrap_or_else(|error| Err(io::Error::other(error))),
+            () = stopped => Err(io::Error::other("stopped while its reader took nothing")),
+        };
+        written.map_err(|error| unwritable(&self.name, &error))
+    }
+}
+
+impl Destination {
+    fn write_all(self, mut messages: mpsc::Receiver<Option<Bytes>>) -> io::Result<()> {
+        let mut next = None;
+        // The reader of a FIFO waits for its opening, and then sees the end of this command.
+        if self.is_regular {
+            next = messages.blocking_recv();
+            if next.is_none() {
+                return Ok(());
+            }
+        }
+        let file = self.open()?;
+        let mut to: Box<dyn Write> = Box::new(Blocking(file.try_clone()?));
+        if self.path.is_none() && super::sys::shows_text(&file) {
+            to = Box::new(Escaping::new(to));
+        }
+        let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
+        while let Some(message) = next.or_else(|| messages.blocking_recv()) {
+            if let Some(message) = message {
+                to.write_all(&message)?;
+                to.write_all(if self.lines { b"\n" } else { b"" })?;
+            }
+            next = messages.try_recv().ok();
+            if next.is_none() {
+                to.flush()?;
+            }
+        }
+        if self.is_regular {
+            file.sync_all()?;
+        }
+        Ok(())
+    }
+
+    fn open(&self) -> io::Result<File> {
+        let Some(path) = &self.path else {
+            return stdio::duplicate(io::stdout());
+        };
+        let mut options = File::options();
+        options.write(true).create(true);
+        options
+            .append(self.append)
+            .truncate(!self.append)
+            .open(path)
+    }
+}
+
+/// Waits for a file that is non-blocking, as a pipe or terminal shared with another program may be.
+#[derive(Debug)]
+struct Blocking(File);
+
+impl Write for Blocking {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        Ok(stdio::write(&self.0, bytes)?)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Checks that `path` can be written, without touching it. Returns whether it is, or will be, a
+/// regular file.
+fn probe(path: &Path) -> io::Result<bool> {
+    match fs::metadata(path) {
+        Ok(metadata) if metadata.is_dir() => Err(Errno::ISDIR.into()),
+        Ok(metadata) => {
+            sys::check_writable(path)?;
+            Ok(metadata.is_file())
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let parent = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+            sys::check_writable(parent.unwrap_or(".".as_ref()))?;
+            Ok(true)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn unwritable(name: &str, error: &io::Error) -> Failure {
+    let failure = Failure::failed(format!("cannot write {name}: {error}"));
+    if matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    ) {
+        failure.help("the output is incomplete; free some disk space, and receive it again")
+    } else {
+        failure
+    }
+}

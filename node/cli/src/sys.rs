@@ -1,0 +1,56 @@
+//! Platform code: signals, files, socket options and the allocator.
+
+pub(crate) mod stdio;
+
+pub(crate) use std::os::fd::AsFd;
+use std::{fs, io, net::UdpSocket, path::Path};
+
+use rustix::{
+    fs::{Access, Mode, access},
+    net::sockopt,
+    process::umask,
+};
+pub(crate) use rustix::{io::Errno, process::Signal};
+
+/// Whether this process ignores `signal`. Only Linux tells.
+pub(crate) fn is_ignored(signal: Signal) -> Option<bool> {
+    let status = fs::read_to_string("/proc/self/status").ok()?;
+    let mask = status.lines().find_map(|it| it.strip_prefix("SigIgn:"))?;
+    let mask = u128::from_str_radix(mask.trim(), 16).ok()?;
+    Some(mask >> (signal.as_raw() - 1) & 1 == 1)
+}
+
+/// Errors: this process may not write to `path`.
+pub(crate) fn check_writable(path: &Path) -> io::Result<()> {
+    Ok(access(path, Access::WRITE_OK)?)
+}
+
+pub(crate) fn let_all_read_new_files() {
+    umask(Mode::WGRP | Mode::WOTH);
+}
+
+/// Linux silently caps a request at `net.core.rmem_max`; macOS refuses one that is too large.
+pub(crate) fn enlarge_buffers(socket: &UdpSocket, bytes: usize) {
+    let sizes = || (0..7).map(|halvings| bytes >> halvings);
+    sizes().any(|size| sockopt::set_socket_send_buffer_size(socket, size).is_ok());
+    #[cfg(target_os = "linux")]
+    if sockopt::set_socket_recv_buffer_size_force(socket, bytes).is_ok() {
+        return;
+    }
+    sizes().any(|size| sockopt::set_socket_recv_buffer_size(socket, size).is_ok());
+}
+
+/// Keeps glibc from moving large blocks to the heap, as it does once the first has been freed.
+///
+/// Each dial-back over QUIC has a buffer of 3 MB. Mapped, it costs only the pages in use. On the
+/// heap it is cleared in full and stays resident, so a public node would grow in such steps.
+pub(crate) fn map_large_blocks() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    #[expect(unsafe_code, reason = "glibc's settings have no safe interface")]
+    // SAFETY: `mallopt` takes two numbers, and locks the allocator.
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 5 << 19);
+        // The first call also fixes this one, and its default would trim after every burst.
+        libc::mallopt(libc::M_TRIM_THRESHOLD, 8 << 20);
+    }
+}
