@@ -284,7 +284,7 @@ impl Help {
 
     fn ask(&mut self, to: NodeId, overlay: OverlayId) {
         if let Some(search) = self.searches.get(&overlay) {
-            let call = Box::new(search.call.clone());
+            let call = search.call.clone();
             self.send(to, Message::Ask { call });
         }
     }
@@ -375,7 +375,7 @@ impl Help {
         }
         let asked = Event::Asked {
             from,
-            call,
+            call: Box::new(call),
             overlays_max,
         };
         self.outputs.push_back(Output::Event(asked));

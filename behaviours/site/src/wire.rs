@@ -8,9 +8,9 @@ use opus_relay::FlowId;
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteArray, ByteBuf};
 
-pub(crate) use self::programs::is_valid_name;
+pub(crate) use self::{join::ProxiedWelcome, programs::is_valid_name};
 pub use self::{
-    join::{FormerSource, JoinRefusal, JoinRequest, ProxiedWelcome, Welcome},
+    join::{FormerSource, JoinRefusal, JoinRequest, Welcome},
     member::{Edition, MemberRow, MemberState, Role, Uplink},
     programs::{Census, Program, Programs, SenderRow},
 };

@@ -18,10 +18,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub(crate) use opus_config::state::STORES_DIR;
+pub use opus_config::state::STORES_DIR;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::{
+pub use self::{
     pack::pack,
     stores::copy_stores,
     unpack::{RestoreMode, VerifiedBackup, free_path},

@@ -27,7 +27,7 @@ use opus_core::NodeId;
 use opus_member::Ticket;
 use opus_text::file::read_document;
 
-pub(crate) use self::lock::InviteLock;
+pub use self::lock::InviteLock;
 pub use self::{code::CodeError, proposal::Proposal};
 pub use opus_config::JOINED_FILE;
 

@@ -28,13 +28,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The groups of this node's entries with `--dns` or `--with`. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct GatewayGroups {
+pub struct GatewayGroups {
     tunnels: Tunnels,
     table: Arc<Mutex<GroupTable>>,
 }
 
 /// The records of a delegated name, for one query.
-pub(crate) struct GatewayZone {
+pub struct GatewayZone {
     pub(crate) addresses: Vec<IpAddr>,
     pub(crate) servers: Vec<(NodeId, Vec<IpAddr>)>,
 }

@@ -23,10 +23,10 @@ const UNSERVED_TIME: Duration = Duration::from_secs(60);
 const UNHEALTHY_TIME: Duration = Duration::from_secs(5);
 
 /// The current entries of all shared ports.
-pub(crate) type VirtualHosts = watch::Receiver<Vec<Arc<VirtualHost>>>;
+pub type VirtualHosts = watch::Receiver<Vec<Arc<VirtualHost>>>;
 
 /// One name of an `http`, `https` or `tls` entry.
-pub(crate) struct VirtualHost {
+pub struct VirtualHost {
     pub(crate) gate: Arc<Gate>,
     /// The entry's host, or one that redirects to it.
     pub(crate) name: String,
@@ -129,7 +129,7 @@ impl VirtualHost {
 }
 
 /// A wildcard stands for one label, as in certificates.
-pub(crate) fn covers_host(pattern: &str, name: &str) -> bool {
+pub fn covers_host(pattern: &str, name: &str) -> bool {
     let name = name.trim_end_matches('.');
     match pattern.strip_prefix("*.") {
         Some(domain) => name

@@ -5,6 +5,11 @@
 //! replica. There are no retries after a replica has accepted: if it fails, the client is reset.
 //! The submodules serve the ports that services share by host name (docs/operating/gateways.md).
 
+#![expect(
+    missing_debug_implementations,
+    reason = "only the daemon holds these types, and they contain connections and tasks"
+)]
+
 mod connection;
 mod groups;
 mod host;
@@ -35,7 +40,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-pub(crate) use self::{
+pub use self::{
     groups::{GatewayGroups, GatewayZone},
     host::{VirtualHost, VirtualHosts, covers_host},
     mirror::Mirrors,

@@ -50,7 +50,7 @@ const READ_AHEAD: usize = 3;
 
 /// The mirrors of a node. Entries for one site share one.
 #[derive(Clone)]
-pub(crate) struct Mirrors {
+pub struct Mirrors {
     pub(super) tunnels: Tunnels,
     open: Arc<tokio::sync::Mutex<BTreeMap<OverlayId, (SiteMirror, DropGuard)>>>,
 }
@@ -68,7 +68,7 @@ pub(super) struct SiteTerms {
 
 /// One site. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct SiteMirror(Arc<MirrorParts>);
+pub struct SiteMirror(Arc<MirrorParts>);
 
 struct MirrorParts {
     overlay: OverlayId,

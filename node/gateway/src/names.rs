@@ -30,7 +30,7 @@ use opus_config::DnsConfig;
 use opus_core::Time;
 use opus_runtime::{Handle, Subscription};
 
-pub(crate) use self::delegated::{TTL as DELEGATED_TTL, server_name};
+pub use self::delegated::{TTL as DELEGATED_TTL, server_name};
 pub use self::serve::Server;
 use crate::GatewayGroups;
 

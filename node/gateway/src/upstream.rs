@@ -26,7 +26,7 @@ const TURNS_MAX: usize = 256;
 const TURN_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A service as one gateway entry knows it.
-pub(crate) struct Upstream {
+pub struct Upstream {
     pub(super) links: ReplicaLinks,
     /// `None` for an entry that does not read HTTP.
     mirrors: Option<Mirrors>,
@@ -39,7 +39,7 @@ pub(crate) struct Upstream {
 
 /// What the spec and the permit allow, at most a second old.
 #[derive(Clone)]
-pub(crate) enum ServiceView {
+pub enum ServiceView {
     Site(SiteMirror),
     Server {
         service: Arc<Subscription>,

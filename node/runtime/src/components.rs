@@ -16,7 +16,7 @@ use opus_swarm::Clock;
 use opus_transport::task::lock;
 
 use self::health::{Health, STABLE_AFTER};
-pub(crate) use self::logs::printable;
+pub use self::logs::printable;
 pub use self::{
     health::Backoff,
     logs::{Log, LogPage},
@@ -74,7 +74,7 @@ impl Components {
     }
 
     /// The log of an application that was deployed here, and may run only elsewhere.
-    pub(crate) fn log_or_new(&self, app: OverlayId) -> Arc<Log> {
+    pub fn log_or_new(&self, app: OverlayId) -> Arc<Log> {
         Arc::clone(&self.apps().entry(app).or_default().log)
     }
 

@@ -53,7 +53,7 @@ struct ContentStore {
 }
 
 /// Starts the store. It ends with the event loop.
-pub(crate) fn start(
+pub fn start(
     handle: Handle,
     state: StateDir,
     components: Option<Components>,

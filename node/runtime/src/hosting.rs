@@ -75,7 +75,7 @@ struct HostingState {
 
 /// Work for the content store.
 #[derive(Debug)]
-pub(crate) enum StoreJob {
+pub enum StoreJob {
     Machine(opus_fetch::Event),
     /// Pieces from the owner.
     Put(OverlayId, Vec<Bytes>, oneshot::Sender<io::Result<()>>),
@@ -174,12 +174,7 @@ impl Hosting {
     }
 
     /// Records the report of a replica, and returns the release that it must serve.
-    pub(crate) fn on_report(
-        &self,
-        now: Time,
-        app: OverlayId,
-        report: ContentReport,
-    ) -> Option<Digest> {
+    pub fn on_report(&self, now: Time, app: OverlayId, report: ContentReport) -> Option<Digest> {
         let mut state = self.state();
         let run = state.runs.get_mut(&app)?;
         // A lower count comes from a new process.
@@ -225,7 +220,7 @@ impl Hosting {
         self.state().jobs = Some(jobs);
     }
 
-    pub(crate) fn jobs(&self) -> Option<mpsc::Sender<StoreJob>> {
+    pub fn jobs(&self) -> Option<mpsc::Sender<StoreJob>> {
         self.state().jobs.clone()
     }
 

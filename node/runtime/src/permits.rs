@@ -28,7 +28,7 @@ pub struct PermitStore(Arc<StoreState>);
 
 /// The stored permits that a client of a service may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PermitScope {
+pub enum PermitScope {
     /// Those of all users: for gateways, and for admins, who can open gateways.
     All,
     /// Those of one user.
@@ -82,7 +82,7 @@ impl PermitStore {
     }
 
     /// Why a restart would lose permits, if it would.
-    pub(crate) fn failure(&self) -> Option<String> {
+    pub fn failure(&self) -> Option<String> {
         lock(&self.0.failure).clone()
     }
 
@@ -94,7 +94,7 @@ impl PermitStore {
     }
 
     /// The encoded permits for one service, newest first.
-    pub(crate) fn of_service(&self, service: OverlayId, scope: PermitScope) -> Vec<Vec<u8>> {
+    pub fn of_service(&self, service: OverlayId, scope: PermitScope) -> Vec<Vec<u8>> {
         let permits = lock(&self.0.permits);
         let usable = permits.iter().rev().filter(|(user, permit)| {
             permit.overlay() == service

@@ -73,7 +73,7 @@ mod leases;
 mod limits;
 mod market;
 mod other_wires;
-pub(crate) mod paths;
+pub mod paths;
 mod peers;
 mod prices;
 mod records;

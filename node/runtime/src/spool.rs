@@ -29,11 +29,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 const HEADROOM_PARTS: u64 = 32;
 
 /// Starts the task. It ends with the data plane. Without `settings`, the limit is that of `dir`.
-pub(crate) fn start(
-    data: &Arc<Data>,
-    dir: StateDir,
-    settings: Option<watch::Receiver<Arc<Config>>>,
-) {
+pub fn start(data: &Arc<Data>, dir: StateDir, settings: Option<watch::Receiver<Arc<Config>>>) {
     let spools = Spools {
         store: SpoolStore::new(dir.path()),
         dir,

@@ -36,9 +36,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The stores of a node with a data directory.
 #[derive(Debug)]
-pub(crate) struct NodeStores {
-    pub(crate) stores: Arc<Stores>,
-    pub(crate) env: Arc<NodeEnvironment>,
+pub struct NodeStores {
+    pub stores: Arc<Stores>,
+    pub env: Arc<NodeEnvironment>,
     /// Locked during a refresh.
     known: tokio::sync::Mutex<KnownApps>,
     /// The specs that [`Self::stores`] has.
@@ -53,7 +53,7 @@ struct KnownApps {
 }
 
 #[derive(Debug)]
-pub(crate) struct NodeEnvironment {
+pub struct NodeEnvironment {
     handle: Handle,
     network: String,
     specs: Option<Specs>,
@@ -71,7 +71,7 @@ struct SpecRow {
 
 impl NodeStores {
     /// Starts the tasks, which end with the event loop.
-    pub(crate) fn start(
+    pub fn start(
         handle: &Handle,
         state: StateDir,
         network: String,
@@ -108,7 +108,7 @@ impl NodeStores {
     }
 
     /// The store of an application whose spec has at least `precedence`.
-    pub(crate) async fn app(
+    pub async fn app(
         &self,
         overlay: OverlayId,
         precedence: Precedence,
@@ -129,7 +129,7 @@ impl NodeStores {
     }
 
     /// The live stores that this node hosts, or that its owner has deployed.
-    pub(crate) fn shown_apps(&self) -> Vec<Arc<StoreApp>> {
+    pub fn shown_apps(&self) -> Vec<Arc<StoreApp>> {
         let mut apps = self.stores.apps();
         apps.retain(|app| !app.spec.retired && app.trusts(self.env.me()) && self.is_concerned(app));
         apps
@@ -214,7 +214,7 @@ impl NodeStores {
 
 impl NodeEnvironment {
     /// Errors: `limits.disk` has no room for a store with this quota, and the fix.
-    pub(crate) fn check_room(&self, overlay: OverlayId, bytes_max: u64) -> Result<(), String> {
+    pub fn check_room(&self, overlay: OverlayId, bytes_max: u64) -> Result<(), String> {
         self.files
             .check_room(overlay, bytes_max)
             .map_err(|missing| {
@@ -227,7 +227,7 @@ impl NodeEnvironment {
     }
 
     /// Lets a founded group grow like a deployed one, if `limits.disk` has room for that.
-    pub(crate) fn admit_founded(&self, store: StoreId, bytes_max: u64) {
+    pub fn admit_founded(&self, store: StoreId, bytes_max: u64) {
         self.files.admit_founded(store, bytes_max);
     }
 

@@ -29,7 +29,7 @@ use tokio::{
     time::timeout,
 };
 
-pub(crate) use self::limits::lifetime;
+pub use self::limits::lifetime;
 use self::{
     limits::{KEEP_TIME, Patience, ReplyBudget, scope_of},
     wire::{MemberReport, ReportState, SurveyReply, SurveyRequest, SurveyScope},
@@ -38,7 +38,7 @@ use crate::runtime::Handle;
 
 mod limits;
 pub(crate) mod merge;
-pub(crate) mod wire;
+pub mod wire;
 
 /// Timeouts for reading a request, and for its whole substream.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -53,7 +53,7 @@ type SharedResult = Arc<OnceCell<(Time, Vec<MemberReport>)>>;
 
 /// Runs the surveys of one node, and replies to those of its neighbours.
 #[derive(Debug)]
-pub(crate) struct Surveys {
+pub struct Surveys {
     handle: Handle,
     /// Two for each overlay of which this node was recently a member.
     results: Mutex<BTreeMap<SurveyRequest, SharedResult>>,
@@ -63,7 +63,7 @@ pub(crate) struct Surveys {
 }
 
 impl Surveys {
-    pub(crate) fn start(handle: Handle) -> Arc<Self> {
+    pub fn start(handle: Handle) -> Arc<Self> {
         let this = Arc::new(Self {
             handle: handle.clone(),
             results: Mutex::default(),
@@ -75,7 +75,7 @@ impl Surveys {
     }
 
     /// The tree in which this node has the place `status`, in depth-first order.
-    pub(crate) async fn whole(&self, status: &Status) -> Vec<MemberReport> {
+    pub async fn whole(&self, status: &Status) -> Vec<MemberReport> {
         let Some(parent) = status.parent else {
             return self.branch(status).await;
         };
@@ -91,7 +91,7 @@ impl Surveys {
     }
 
     /// The nodes in recent results.
-    pub(crate) fn nodes(&self) -> Vec<NodeId> {
+    pub fn nodes(&self) -> Vec<NodeId> {
         let results = lock(&self.results);
         let ended = results.values().filter_map(|it| it.get());
         ended.flat_map(|it| &it.1).map(|it| it.node).collect()

@@ -12,7 +12,7 @@ use std::{
     path::Path,
 };
 
-pub(crate) const IS_LINUX: bool = cfg!(target_os = "linux");
+pub const IS_LINUX: bool = cfg!(target_os = "linux");
 
 /// The kernel's files that features need, each with the effect of its absence.
 const NEEDED: [(&str, &str); 3] = [
@@ -25,7 +25,7 @@ const NEEDED: [(&str, &str); 3] = [
 ];
 
 /// Cause and remedy, if this system lacks something that the node uses.
-pub(crate) fn missing_features() -> Option<(String, String)> {
+pub fn missing_features() -> Option<(String, String)> {
     let missing = NEEDED
         .iter()
         .filter(|(file, _)| Path::new(file).symlink_metadata().is_err());

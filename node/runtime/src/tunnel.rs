@@ -64,7 +64,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-pub(crate) use self::socket::has_left;
+pub use self::socket::has_left;
 use self::{
     clients::Clients, datagrams::Datagrams, dial::Outbound, end::End, proxy::proxy,
     sessions::Sessions, socket::MeteredClient,
@@ -155,7 +155,7 @@ impl std::fmt::Debug for Reached {
 
 impl Tunnels {
     /// Creates the tunnels of a node. All its entry points must share them.
-    pub(crate) fn new(handle: Handle, permits: PermitStore) -> Self {
+    pub fn new(handle: Handle, permits: PermitStore) -> Self {
         let shared = Arc::default();
         Self {
             handle,
@@ -188,7 +188,7 @@ impl Tunnels {
 
     /// Checks the encoded `permits` of a client, before [`Self::connect`]. With any, it waits for
     /// the spec, because a replica from Kademlia could be an impostor.
-    pub(crate) async fn authorize(
+    pub async fn authorize(
         &self,
         service: &Subscription,
         permits: Vec<Vec<u8>>,
@@ -292,7 +292,7 @@ impl Tunnels {
     }
 
     /// Like [`Self::carry_client`], for a client of a program's listener.
-    pub(crate) async fn carry_socket(
+    pub async fn carry_socket(
         &self,
         client: &mut TcpStream,
         mut replica: Reached,
@@ -302,7 +302,7 @@ impl Tunnels {
     }
 
     /// Like [`Self::carry_client`], for a connection of `tunnel.open`.
-    pub(crate) async fn carry_program(
+    pub async fn carry_program(
         &self,
         client: Tunnel,
         is_udp: bool,
@@ -328,7 +328,7 @@ impl Tunnels {
     }
 
     /// The nodes to which clients of this node are connected, each with its path.
-    pub(crate) fn paths(&self) -> Vec<(NodeId, Via)> {
+    pub fn paths(&self) -> Vec<(NodeId, Via)> {
         self.shared.sessions.used()
     }
 

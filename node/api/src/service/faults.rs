@@ -2,7 +2,6 @@
 
 use opus_apps::AppRef;
 use opus_ipc::message::{Code, Fault};
-use opus_runtime::Stopped;
 use opus_site::{Ending, Refusal};
 
 /// Wait before a client asks again for a spec that has not arrived yet.
@@ -51,11 +50,5 @@ pub(super) fn refused(refusal: Refusal) -> Fault {
         Refusal::Denied(_) => Fault::new(Code::Denied, msg),
         Refusal::Busy(_) => Fault::new(Code::Busy, msg),
         Refusal::Full(_) | Refusal::Senders(_) => Fault::new(Code::Quota, msg),
-    }
-}
-
-impl From<Stopped> for Fault {
-    fn from(stopped: Stopped) -> Self {
-        Self::new(Code::Unavailable, stopped.to_string()).retry_ms(1_000)
     }
 }

@@ -16,10 +16,10 @@ pub(super) const PORT: u16 = 53;
 pub(super) const RATE: u32 = 200;
 const TTL_S: u32 = 20;
 /// Time for which resolvers keep an answer.
-pub(crate) const TTL: Duration = Duration::from_secs(TTL_S as u64);
+pub const TTL: Duration = Duration::from_secs(TTL_S as u64);
 
 /// The name of a gateway as a name server of `host`.
-pub(crate) fn server_name(node: NodeId, host: &str) -> String {
+pub fn server_name(node: NodeId, host: &str) -> String {
     format!(
         "ns-{}.{host}.",
         data_encoding::HEXLOWER.encode(&node.0[..4])

@@ -29,6 +29,8 @@ fn a_payload_is_a_slice_of_the_read_buffer() {
         now: None,
         last: None,
         seq: None,
+        more: false,
+        again: false,
     };
     let mut buffer = BytesMut::new();
     FromClient::Req {
@@ -116,6 +118,8 @@ proptest! {
             now: Some(true),
             last: None,
             seq: None,
+            more: false,
+            again: false,
         };
         let raw = Raw::of(&sent);
         prop_assert_eq!(FramesSend::read(&raw.0).unwrap(), sent);

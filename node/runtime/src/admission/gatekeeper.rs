@@ -148,7 +148,7 @@ impl Gatekeeper {
     }
 
     /// Returns the error of the last write.
-    pub(crate) fn failure(&self) -> Option<String> {
+    pub fn failure(&self) -> Option<String> {
         lock(&self.0.failure).clone()
     }
 

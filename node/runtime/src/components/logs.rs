@@ -154,7 +154,7 @@ impl Log {
 }
 
 /// Replaces characters that control a terminal or reverse the direction of text.
-pub(crate) fn printable(line: &str) -> String {
+pub fn printable(line: &str) -> String {
     let replace = |c| if steers(c) { '\u{fffd}' } else { c };
     line.chars().map(replace).collect()
 }

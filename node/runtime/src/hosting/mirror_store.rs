@@ -27,7 +27,7 @@ pub struct MirrorRecord {
 }
 
 #[derive(Debug)]
-pub(crate) enum MirrorJob {
+pub enum MirrorJob {
     Open(oneshot::Sender<(PieceDir, MirrorRecord)>),
     Record(Box<MirrorRecord>, oneshot::Sender<io::Result<()>>),
     Write(Bytes, oneshot::Sender<io::Result<()>>),

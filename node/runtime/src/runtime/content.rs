@@ -45,10 +45,11 @@ pub(crate) struct HostedApp {
 }
 
 /// The event loop's operations on hosted content.
-pub(crate) struct ContentControl<'a>(pub(super) &'a mut RuntimeCtx);
+#[expect(missing_debug_implementations, reason = "borrows the whole event loop")]
+pub struct ContentControl<'a>(pub(super) &'a mut RuntimeCtx);
 
 impl ContentControl<'_> {
-    pub(crate) fn machine(&self) -> &Spread {
+    pub fn machine(&self) -> &Spread {
         self.0.swarm.behaviour().opus.spread.machine()
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use opus_core::NodeId;
+use opus_ipc::message::{Code, Fault};
 use opus_swarm::Clock;
 use opus_transport::{data::Data, traffic::Traffic};
 use tokio::sync::{mpsc, oneshot};
@@ -17,6 +18,12 @@ pub(super) type LoopRequest = Box<dyn FnOnce(&mut Core) + Send>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the node is stopping")]
 pub struct Stopped;
+
+impl From<Stopped> for Fault {
+    fn from(stopped: Stopped) -> Self {
+        Self::new(Code::Unavailable, stopped.to_string()).retry_ms(1_000)
+    }
+}
 
 /// A reserved entry in the loop's request queue.
 #[derive(Debug)]

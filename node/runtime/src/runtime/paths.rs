@@ -63,7 +63,8 @@ enum RedialStep {
 }
 
 /// Operations on the paths of tunnels, with the parts of the event loop that they need.
-pub(crate) struct PathControl<'a> {
+#[expect(missing_debug_implementations, reason = "borrows the whole event loop")]
+pub struct PathControl<'a> {
     redials: &'a mut Redials,
     ctx: &'a mut RuntimeCtx,
     addresses: &'a mut Addresses,
@@ -77,10 +78,10 @@ pub(crate) struct PathView {
 }
 
 /// The connection of a survey's substream.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct SurveyPath {
-    pub(crate) carrier: Carrier,
-    pub(crate) relay: Option<PeerId>,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SurveyPath {
+    pub carrier: Carrier,
+    pub relay: Option<PeerId>,
 }
 
 impl Redials {
@@ -190,7 +191,7 @@ impl PathControl<'_> {
     }
 
     /// Opens the substream of a survey on the best connection.
-    pub(crate) fn open_survey(&mut self, peer: NodeId) -> Option<(SurveyPath, Requested)> {
+    pub fn open_survey(&mut self, peer: NodeId) -> Option<(SurveyPath, Requested)> {
         let (best, end) = self.streams().connections(peer).next()?;
         let relay = relay_at(end);
         let carrier = self.carrier_of(peer, end);
@@ -219,7 +220,7 @@ impl PathControl<'_> {
     }
 
     /// Carries out `actions`, and returns the substreams that are opening.
-    pub(crate) fn apply(
+    pub fn apply(
         &mut self,
         peer: NodeId,
         actions: Vec<PathAction<ConnectionId>>,
@@ -263,13 +264,13 @@ impl PathControl<'_> {
     }
 
     /// A wanted peer that has no connection because its relay is full.
-    pub(crate) fn behind_full_relay(&self) -> Option<PeerId> {
+    pub fn behind_full_relay(&self) -> Option<PeerId> {
         let (peer, _) = self.redials.relay_full?;
         (!self.ctx.peers.has(&peer)).then_some(peer)
     }
 
     /// The cause and the fix, if this node has no connection to any of `nodes`.
-    pub(crate) fn obstacle(&self, nodes: &[NodeId]) -> Option<(String, &'static str)> {
+    pub fn obstacle(&self, nodes: &[NodeId]) -> Option<(String, &'static str)> {
         let peers: Vec<PeerId> = nodes.iter().map(peer_id).collect();
         if nodes.contains(&self.ctx.me) || peers.iter().any(|it| self.ctx.peers.has(it)) {
             return None;
@@ -468,7 +469,7 @@ fn relay_at(end: &ConnectedPoint) -> Option<PeerId> {
 }
 
 /// The cause and the fix for a peer behind a full relay.
-pub(crate) fn full_relay(peer: PeerId) -> (String, &'static str) {
+pub fn full_relay(peer: PeerId) -> (String, &'static str) {
     let cause = format!("there is no path to {peer}, because its circuit relay is full");
     (
         cause,

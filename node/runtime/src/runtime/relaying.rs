@@ -41,9 +41,9 @@ struct QuotaRefusal {
 
 /// A reason why members lack this relay.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct RelayProblem {
-    pub(crate) cause: String,
-    pub(crate) fix: String,
+pub struct RelayProblem {
+    pub cause: String,
+    pub fix: String,
 }
 
 impl Relaying {

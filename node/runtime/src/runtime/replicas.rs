@@ -19,7 +19,7 @@ use opus_site::{
 use opus_stack::wiring::{WiredNode, Wiring};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::shared::{LOOP_CAUSE, RecentChoices, ReplicaChoice, SharedPort};
+pub use self::shared::{LOOP_CAUSE, RecentChoices, ReplicaChoice, SharedPort};
 pub use self::shared::{ReplicaClient, SharedReplica};
 use super::ctx::RuntimeCtx;
 
@@ -54,15 +54,15 @@ pub struct ReplicaControl<'a> {
 
 /// A port of a replica that refuses connections at some addresses of its node.
 #[derive(Debug)]
-pub(crate) struct RefusingPort {
+pub struct RefusingPort {
     /// The service's full name.
-    pub(crate) app: String,
-    pub(crate) port: Port,
-    pub(crate) addresses: Vec<SocketAddr>,
+    pub app: String,
+    pub port: Port,
+    pub addresses: Vec<SocketAddr>,
     /// Whether it accepts at another address, so that tunnels reach it.
-    pub(crate) is_reachable: bool,
+    pub is_reachable: bool,
     /// Whether `addresses` belong to a router, and the program accepts at all others.
-    pub(crate) is_external: bool,
+    pub is_external: bool,
 }
 
 impl Replicas {
@@ -96,7 +96,7 @@ impl Replicas {
 
 impl ReplicaControl<'_> {
     /// Adds a replica of the program with the connection `conn`.
-    pub(crate) fn insert(&mut self, conn: u64, replica: NewReplica, ports: Vec<SharedPort>) {
+    pub fn insert(&mut self, conn: u64, replica: NewReplica, ports: Vec<SharedPort>) {
         let shared = Arc::new(SharedReplica::new(replica.att, conn, ports));
         self.replicas.serving.insert(replica.att, shared);
         self.wiring.replicas.insert(replica);
@@ -116,7 +116,7 @@ impl ReplicaControl<'_> {
     }
 
     /// Sets the indices of a replica's ports that take no new clients.
-    pub(crate) fn set_down(&mut self, att: u32, down: Vec<usize>) {
+    pub fn set_down(&mut self, att: u32, down: Vec<usize>) {
         self.wiring.replicas.set_down(att, down);
         self.wiring.announce(self.ctx);
     }
@@ -155,7 +155,7 @@ impl ReplicaControl<'_> {
     }
 
     /// Keeps the replicas of a service from connecting to a listener for its own clients.
-    pub(crate) fn add_forward(&mut self, forward: Weak<(String, SocketAddr)>) {
+    pub fn add_forward(&mut self, forward: Weak<(String, SocketAddr)>) {
         self.replicas.forwards.retain(|it| it.strong_count() > 0);
         self.replicas.forwards.push(forward);
     }
@@ -283,7 +283,7 @@ impl ReplicaControl<'_> {
     }
 
     /// Describes a recent failure to reach a server, unless [`Self::refusing_ports`] covers it.
-    pub(crate) fn unreachable_server(&self) -> Option<String> {
+    pub fn unreachable_server(&self) -> Option<String> {
         self.wiring.replicas.ready().find_map(|replica| {
             let mut ports = self.replicas.ports_of(replica.att).filter(|it| {
                 it.host != ServerHost::Local || it.failure().as_deref() == Some(LOOP_CAUSE)
@@ -298,7 +298,7 @@ impl ReplicaControl<'_> {
     }
 
     /// The ports of ready replicas that refuse connections at addresses of this node.
-    pub(crate) fn refusing_ports(&self) -> Vec<RefusingPort> {
+    pub fn refusing_ports(&self) -> Vec<RefusingPort> {
         let ips = self.ctx.addresses().for_clients();
         let own = self.ctx.addresses().own();
         let mut refusing = Vec::new();

@@ -96,19 +96,19 @@ impl Core {
     }
 
     /// Operations on the paths of tunnels.
-    pub(crate) const fn paths(&mut self) -> PathControl<'_> {
+    pub const fn paths(&mut self) -> PathControl<'_> {
         self.redials.control(&mut self.ctx, &mut self.addresses)
     }
 
     /// The probe's smoothed round trip to `node`.
-    pub(crate) fn probed_rtt(&self, node: NodeId) -> Option<Duration> {
+    pub fn probed_rtt(&self, node: NodeId) -> Option<Duration> {
         let path = self.ctx.probe().path(self.ctx.now(), node)?;
 
         Some(Duration::from_micros(path.rtt_smoothed_us.into()))
     }
 
     /// Copies the addresses that the machines have for `node` into the address book.
-    pub(crate) fn learn_addresses(&mut self, node: NodeId) {
+    pub fn learn_addresses(&mut self, node: NodeId) {
         let contacts: Vec<_> = self.contacts().filter(|it| it.id == node).collect();
         for contact in &contacts {
             self.ctx.learn_hint(contact);
@@ -122,7 +122,7 @@ impl Core {
     }
 
     /// Operations on hosted content.
-    pub(crate) const fn content(&mut self) -> ContentControl<'_> {
+    pub const fn content(&mut self) -> ContentControl<'_> {
         ContentControl(&mut self.ctx)
     }
 
@@ -146,13 +146,13 @@ impl Core {
     }
 
     /// The use of the circuit relay; `None` unless this node is public.
-    pub(crate) fn relay_status(&mut self) -> Option<RelayStatus> {
+    pub fn relay_status(&mut self) -> Option<RelayStatus> {
         self.poll_relay();
         self.is_public().then(|| self.relaying.status(&self.ctx))
     }
 
     /// The reason why members lack this node's relay, if they do.
-    pub(crate) fn relay_problem(&self) -> Option<RelayProblem> {
+    pub fn relay_problem(&self) -> Option<RelayProblem> {
         if self.is_public() {
             self.relaying.problem(&self.ctx)
         } else {
@@ -189,17 +189,17 @@ impl Core {
     }
 
     /// Spreads or enforces a new charter.
-    pub(crate) fn sync_charter(&mut self) {
+    pub fn sync_charter(&mut self) {
         super::charter::sync(&mut self.ctx);
     }
 
     /// The machine that spreads the list of a closed network.
-    pub(crate) fn roster(&self) -> Option<&RosterGossip> {
+    pub fn roster(&self) -> Option<&RosterGossip> {
         self.ctx.roster()
     }
 
     /// Finds the machines that are online, unless the last result is younger than `age_max`.
-    pub(crate) fn call_roll(&mut self, age_max: Duration) {
+    pub fn call_roll(&mut self, age_max: Duration) {
         self.ctx.roster_command(RosterCommand::Call(age_max));
     }
 

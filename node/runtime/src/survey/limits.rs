@@ -59,7 +59,7 @@ impl Patience {
 }
 
 /// Time for which a list of `nodes` is reused. It keeps a survey near 3 kB/s on any edge.
-pub(crate) fn lifetime(nodes: usize) -> Duration {
+pub fn lifetime(nodes: usize) -> Duration {
     Duration::from_millis(1_000 + 20 * nodes as u64)
 }
 

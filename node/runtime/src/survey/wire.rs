@@ -26,29 +26,29 @@ pub(super) struct SurveyReply(pub(super) Vec<MemberReport>);
 
 /// One member. Its parent is the last earlier report with a smaller depth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct MemberReport {
+pub struct MemberReport {
     #[serde(rename = "n")]
-    pub(crate) node: NodeId,
+    pub node: NodeId,
     #[serde(rename = "d")]
-    pub(crate) depth: u8,
+    pub depth: u8,
     #[serde(rename = "s")]
-    pub(crate) state: ReportState,
+    pub state: ReportState,
     /// Round trip to its parent.
     #[serde(rename = "t")]
-    pub(crate) rtt_us: Option<u32>,
+    pub rtt_us: Option<u32>,
     /// Payload in and out, bit/s.
     #[serde(rename = "r")]
-    pub(crate) rates: Option<(u64, u64)>,
+    pub rates: Option<(u64, u64)>,
     /// Members below it without a report.
     #[serde(rename = "u")]
-    pub(crate) unlisted: u32,
+    pub unlisted: u32,
     #[serde(rename = "a")]
-    pub(crate) age_ms: u32,
+    pub age_ms: u32,
 }
 
 /// The origin of a report, the most reliable first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum ReportState {
+pub enum ReportState {
     /// The member itself.
     #[serde(rename = "r")]
     Reported,
@@ -94,7 +94,7 @@ impl Wire for SurveyReply {
 }
 
 /// Each report with its parent. Those at the top get `parent`.
-pub(crate) fn with_parents(
+pub fn with_parents(
     parent: Option<NodeId>,
     reports: &[MemberReport],
 ) -> impl Iterator<Item = (Option<NodeId>, MemberReport)> {

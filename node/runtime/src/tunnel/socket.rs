@@ -50,7 +50,7 @@ pub async fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr
 }
 
 /// Whether the other side has reset the connection, or keepalive has found it dead.
-pub(crate) fn has_left(socket: &TcpStream) -> bool {
+pub fn has_left(socket: &TcpStream) -> bool {
     socket.peer_addr().is_err()
 }
 

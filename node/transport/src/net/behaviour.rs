@@ -7,8 +7,8 @@ use std::{
 };
 
 use libp2p::{
-    Multiaddr, PeerId, StreamProtocol, autonat, connection_limits, identify, identity, kad, mdns,
-    ping, relay,
+    Multiaddr, PeerId, StreamProtocol, connection_limits, identify, identity, kad, mdns, ping,
+    relay,
     swarm::{NetworkBehaviour, behaviour::toggle::Toggle},
 };
 use opus_core::Seed;

@@ -50,7 +50,7 @@ struct EchoProcess {
 /// A program's end of a channel. Its buffers are bounded by the lines of a run.
 #[derive(Debug)]
 struct ChannelSocket {
-    session: Option<u64>,
+    session: u64,
     channel: u32,
     unsent: Vec<u8>,
     received: Vec<u8>,

@@ -17,7 +17,7 @@ use tokio::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 /// The error for a server's address that leads back to the replica.
-pub(crate) const LOOP_CAUSE: &str =
+pub const LOOP_CAUSE: &str =
     "a forward of the same service listens there, which is a loop; give it another port";
 
 /// Time for which `doctor` reports a failed connection to a server.
@@ -45,18 +45,18 @@ pub struct SharedReplica {
 
 /// A port of a replica, and the server behind it.
 #[derive(Debug)]
-pub(crate) struct SharedPort {
-    pub(crate) host: ServerHost,
-    pub(crate) port: Port,
+pub struct SharedPort {
+    pub host: ServerHost,
+    pub port: Port,
     /// The number that clients request.
-    pub(crate) requested: u16,
-    pub(crate) has_proxy_header: bool,
-    pub(crate) seen: Mutex<ServerState>,
+    pub requested: u16,
+    pub has_proxy_header: bool,
+    pub seen: Mutex<ServerState>,
 }
 
 /// The findings of recent connections to a server.
 #[derive(Debug, Default)]
-pub(crate) struct ServerState {
+pub struct ServerState {
     /// The time and the error of the latest connection, if it failed.
     failure: Option<(Instant, String)>,
     pid: Option<i32>,
@@ -67,7 +67,7 @@ pub(crate) struct ServerState {
 
 /// The replica that a client should try next.
 #[derive(Debug)]
-pub(crate) struct ReplicaChoice {
+pub struct ReplicaChoice {
     pub(crate) replica: Arc<SharedReplica>,
     pub(crate) port: Arc<SharedPort>,
     /// Cancelled when the client's node may no longer connect.
@@ -83,7 +83,7 @@ pub(crate) struct ReplicaChoice {
 /// The latest choice for each client. A client keeps its replica, so a burst of its connections
 /// needs the event loop only once.
 #[derive(Debug, Default)]
-pub(crate) struct RecentChoices(Mutex<BTreeMap<ClientKey, (Instant, Arc<ReplicaChoice>)>>);
+pub struct RecentChoices(Mutex<BTreeMap<ClientKey, (Instant, Arc<ReplicaChoice>)>>);
 
 /// Counts one client of a replica until dropped.
 #[derive(Debug)]

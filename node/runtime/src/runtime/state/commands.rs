@@ -109,7 +109,7 @@ impl Core {
         Ok(self.routes.share(&self.ctx, app, service))
     }
 
-    pub(crate) fn subscription(&self, service: OverlayId) -> Option<Arc<Subscription>> {
+    pub fn subscription(&self, service: OverlayId) -> Option<Arc<Subscription>> {
         self.routes.subscription(service)
     }
 

@@ -325,7 +325,7 @@ impl Core {
     }
 
     /// This node, and those that it is connected to, has measured, has admitted or can contact.
-    pub(crate) fn known_nodes(&self) -> Vec<NodeId> {
+    pub fn known_nodes(&self) -> Vec<NodeId> {
         let mut nodes = vec![self.me()];
         nodes.extend(
             self.ctx

@@ -17,16 +17,16 @@ use libp2p::{
 type Inner = THandler<identify::Behaviour>;
 
 /// The handler of identify on one connection.
-pub struct AskFirst {
-    inner: Inner,
+pub struct AskFirst<H = Inner> {
+    inner: H,
     /// Whether the peer has accepted or failed this node's first request.
     has_asked: bool,
     /// The peer's request until then. Overflow: a newer one replaces it.
     held: Option<Box<Stream>>,
 }
 
-impl From<Inner> for AskFirst {
-    fn from(inner: Inner) -> Self {
+impl<H> From<H> for AskFirst<H> {
+    fn from(inner: H) -> Self {
         Self {
             inner,
             has_asked: false,
