@@ -8,7 +8,8 @@ const NAMED: &str =
     "site,Köln,New York,C\nKöln,0,1200.5,20\nNew York,1200.5,0,1.125\nC,20,1.125,0\n";
 
 fn parse(text: &str) -> Result<Sheet, String> {
-    Sheet::parse(decode(text.as_bytes()).unwrap()).map_err(|error| error.to_string())
+    let text = decode(text.as_bytes()).map_err(|error| error.to_string())?;
+    Sheet::parse(text).map_err(|error| error.to_string())
 }
 
 fn sheet(names: &[&str]) -> Sheet {
