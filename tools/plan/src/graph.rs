@@ -107,10 +107,11 @@ pub(crate) enum GraphError {
     },
     /// The file is not valid JSON or lacks a field.
     #[error(
-        "{} is not a valid graph: {source}; example: {{\"format\": \"{FORMAT}\", \"nodes\": 2, \
+        "{} is not a valid graph: {}; example: {{\"format\": \"{FORMAT}\", \"nodes\": 2, \
          \"links\": [{{\"id\": 1, \"from\": 0, \"to\": 1, \"delay_ms\": 10, \"loss\": 0.01}}], \
          \"source\": 0, \"destination\": 1}}",
-        path.display()
+        path.display(),
+        crate::text::explain_json(source)
     )]
     NoGraph {
         /// The file.

@@ -36,3 +36,12 @@ pub(crate) fn decode(bytes: &[u8]) -> io::Result<String> {
     }
     Ok(opus_text::decode(bytes)?)
 }
+
+/// The parser's message. For wrong syntax, which it only locates, also the usual causes.
+pub(crate) fn explain_json(error: &serde_json::Error) -> String {
+    if error.is_syntax() {
+        format!("{error}; remove any comment, Markdown or NaN, and write integers as plain digits")
+    } else {
+        error.to_string()
+    }
+}

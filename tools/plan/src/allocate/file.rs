@@ -18,7 +18,7 @@ pub(crate) enum FileError {
         source: std::io::Error,
     },
     /// The file is not valid JSON or lacks a field.
-    #[error("{path} is not a valid {what}: {source}")]
+    #[error("{path} is not a valid {what}: {}", crate::text::explain_json(source))]
     NotOne {
         /// The file.
         path: String,

@@ -15,6 +15,9 @@ pub(super) const SPACE: u8 = b' ';
 /// the rest is dropped.
 const PARTS_MAX: usize = 16 * ROWS_MAX;
 
+/// What spreadsheets save for a formula that failed. They are cells, and begin no comment.
+const FORMULA_ERRORS: [&str; 6] = ["#DIV/0!", "#N/A", "#NAME?", "#NUM!", "#REF!", "#VALUE!"];
+
 /// A row with at least one cell that is not empty.
 #[derive(Debug)]
 pub(super) struct Record {
@@ -123,13 +126,20 @@ impl Read for Unpadded<'_> {
 
 fn unpadded(line: &str, separator: u8) -> String {
     let start = line.trim_start_matches([' ', '\t']);
+    if FORMULA_ERRORS.iter().any(|error| start.starts_with(error)) {
+        // The no-break space keeps `csv` from taking the row for a comment.
+        return format!("\u{a0}{}", unpadded_cells(start, separator));
+    }
     if start.starts_with('#') {
         return start.to_owned();
     }
     if start.starts_with("```") || start.starts_with("sep=") {
         return format!("#{start}");
     }
+    unpadded_cells(line, separator)
+}
 
+fn unpadded_cells(line: &str, separator: u8) -> String {
     let mark = char::from(separator);
     let parts: Vec<&str> = if separator == SPACE {
         let words = line.split([' ', '\t']);

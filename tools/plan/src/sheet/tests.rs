@@ -154,6 +154,7 @@ fn refusals_name_the_cause() {
             "# a\n,A,\"B\nb\"\n\n# b\nA,0,1\n\"B\nb\n\",x,0",
             "line 7, column 2",
         ),
+        ("0,1\n#N/A,0", "line 2, column 1: \"#N/A\" is not a number"),
         (",A,B\nA,0,1\n\"B,1,0", "line 3: a quote is not closed"),
         ("0;1\r\n\r\n-1;0", "line 3, column 1: a delay is negative"),
         (

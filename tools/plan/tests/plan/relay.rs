@@ -90,6 +90,14 @@ fn ignores_unknown_fields_with_a_warning() {
 }
 
 #[test]
+fn syntax_error_names_the_usual_causes() {
+    let commented = format!("// Figure 5\n{FIGURE_5}");
+    run(&commented, "--target .98").assert_refused("line 1 column 1; remove any comment");
+    let pointed = FIGURE_5.replace("\"nodes\": 5", "\"nodes\": 5.0");
+    run(&pointed, "--target .98").assert_refused("write integers as plain digits");
+}
+
+#[test]
 fn huge_deadline_counts_as_infinite() {
     let long = FIGURE_5.replace("\"delay_ms\": 10.0", "\"delay_ms\": 1e308");
     assert_ne!(long, FIGURE_5);
