@@ -82,10 +82,10 @@ fn check_rust(file: &str, text: &str) -> Vec<Finding> {
         let what = "the file does not begin with `//!`";
         findings.push(Finding::new(file, 1, &MODULE_DOC, what));
     }
-    if let Some(line) = lex::invalid_line(text) {
-        findings.push(Finding::new(file, line, &SYNTAX, "the file is not Rust"));
-    } else if !lex::has_code(text) {
-        findings.push(Finding::new(file, 0, &EMPTY, "the file holds no code"));
+    match lex::has_code(text) {
+        Ok(true) => {}
+        Ok(false) => findings.push(Finding::new(file, 0, &EMPTY, "the file holds no code")),
+        Err(line) => findings.push(Finding::new(file, line, &SYNTAX, "the file is not Rust")),
     }
     let lines = text.lines().count();
     if lines > LINES_WARN {
@@ -145,7 +145,7 @@ pub(super) fn check_manifests(tree: &Tree, members: &BTreeMap<String, Member>) -
         let sources = format!("{}/src/", member.dir);
         let content = tree
             .with_extension("rs")
-            .any(|(file, text)| file.starts_with(&sources) && lex::has_code(text));
+            .any(|(file, text)| file.starts_with(&sources) && lex::has_code(text) != Ok(false));
         if !content {
             let what = format!("{} has no content", member.name);
             findings.push(Finding::new(&manifest, 0, &EMPTY, what));

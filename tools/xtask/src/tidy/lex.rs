@@ -26,18 +26,18 @@ impl Path {
     }
 }
 
-/// The line at which the source stops being Rust's tokens, if it does.
-pub(super) fn invalid_line(source: &str) -> Option<usize> {
-    let error = source.parse::<TokenStream>().err()?;
-    Some(error.span().start().line)
+/// Whether there is anything but comments, attributes and white space.
+///
+/// Errors: the line at which the source stops being Rust's tokens.
+pub(super) fn has_code(source: &str) -> Result<bool, usize> {
+    let stream = source.parse::<TokenStream>();
+    let mut tokens = stream
+        .map_err(|error| error.span().start().line)?
+        .into_iter();
+    Ok(tokens.any(|token| matches!(token, TokenTree::Ident(_))))
 }
 
-/// Whether there is anything but comments and white space.
-pub(super) fn has_code(source: &str) -> bool {
-    !paths(source).is_empty()
-}
-
-/// All paths of a source file, in order. A file with an [`invalid_line`] has none.
+/// All paths of a source file, in order. None if [`has_code`] fails.
 pub(super) fn paths(source: &str) -> Vec<Path> {
     let mut paths = Vec::new();
     collect(source.parse().unwrap_or_default(), &mut paths);
@@ -197,8 +197,7 @@ mod tests {
 
     #[test]
     fn unclosed_string_is_reported_with_its_line() {
-        assert_eq!(invalid_line("fn f() {}\nconst A: &str = \"a;"), Some(2));
-        assert_eq!(invalid_line("fn f() {}"), None);
+        assert_eq!(has_code("fn f() {}\nconst A: &str = \"a;"), Err(2));
     }
 
     #[test]
@@ -210,7 +209,7 @@ mod tests {
 
     #[test]
     fn a_file_of_comments_has_no_code() {
-        assert!(!has_code("//! Doc.\n\n// more\n/* and */\n"));
-        assert!(has_code("//! Doc.\nmod a;\n"));
+        assert_eq!(has_code("//! Doc.\n\n// more\n/* and */\n"), Ok(false));
+        assert_eq!(has_code("//! Doc.\nmod a;\n"), Ok(true));
     }
 }
