@@ -84,7 +84,7 @@ fn main() -> ExitCode {
         disable_huge_pages();
     }
     let result = match command {
-        Command::Demo(args) => run_live(opus_demo::run(&args)),
+        Command::Demo(args) => opus_demo::run(&args).map(|()| ExitCode::SUCCESS),
         Command::Up(args) => run_live(up::run(&args)),
         Command::Kill(args) => run_live(up::send_command("kill", &args)),
         Command::Restart(args) => run_live(up::send_command("restart", &args)),

@@ -32,6 +32,22 @@ impl Outcome {
             && self.followed.ticks == sent
     }
 
+    /// Describes how the ticks differ from the `sent` ones, unless they are whole.
+    pub(crate) fn defect(&self, sent: u64) -> Option<String> {
+        if self.is_whole(sent) {
+            return None;
+        }
+
+        let (node, followed) = (self.node, &self.followed);
+        Some(match &self.error {
+            Some(error) => format!("the ticker stopped at n{node}: {error}"),
+            None => format!(
+                "n{node} received {} of {sent} ticks, with {} duplicates",
+                followed.ticks, followed.duplicates
+            ),
+        })
+    }
+
     /// Returns the longest gap that ended after `at`.
     pub(crate) fn silence_after(&self, at: Instant) -> Duration {
         let later = self.silences.iter().filter(|(ended, _)| *ended >= at);

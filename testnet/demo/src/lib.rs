@@ -1,8 +1,10 @@
 //! `opus-testnet demo`: runs three competing applications on twenty real nodes through a flash
 //! crowd and a site failure, and writes a report.
 //!
-//! The nodes run in this process, in real time, over emulated wide-area links. The applications
-//! are:
+//! The nodes run in this process, over emulated wide-area links. Time is virtual: it advances only
+//! when all nodes are idle, so a busy machine delays the demo but causes no timeout. A seed fixes
+//! the network and the identities. Details differ between runs, because libp2p and tokio make
+//! random choices of their own. The applications are:
 //!
 //! - a ticker, which one node multicasts to all others;
 //! - a fixed-rate stream of small frames between two nodes;
@@ -20,11 +22,13 @@ mod followers;
 mod network;
 mod report;
 mod sampler;
+#[cfg(test)]
+mod tests;
 mod website;
 
-use std::{path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
+use std::{fs, path::PathBuf, sync::Arc, time::Duration};
 
-use anyhow::Context;
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use opus_apps::App;
 use opus_ipc::message::As;
@@ -34,7 +38,7 @@ use opus_samples::{
     lowloss::{self, Stream},
     ticker,
 };
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::{
     followers::Outcome,
@@ -43,7 +47,7 @@ use self::{
     website::{Counted, Website},
 };
 
-/// The demo fails if it takes longer than this.
+/// The demo fails if it takes more virtual time than this.
 const LIMIT: Duration = Duration::from_secs(58);
 /// Time from the flash crowd to the site failure, and from the failure to the last tick.
 const PHASE: Duration = Duration::from_secs(8);
@@ -106,105 +110,131 @@ pub(crate) struct DemoResult {
 }
 
 impl DemoResult {
-    fn has_passed(&self) -> bool {
+    /// Describes each service that was interrupted. The demo passes if there is none.
+    fn interruptions(&self) -> Vec<String> {
         let asked = self.requests.asked - self.crowded.asked;
         let served = self.requests.served - self.crowded.served;
-        served as f64 >= SERVED_MIN * asked as f64
-            && self.outcomes.iter().all(|it| it.is_whole(self.sent))
+        let mut interruptions = Vec::new();
+        if served == 0 || (served as f64) < SERVED_MIN * asked as f64 {
+            interruptions.push(format!(
+                "the website answered only {served} of {asked} requests after the site failure"
+            ));
+        }
+
+        let receivers = self.outcomes.iter();
+        interruptions.extend(receivers.filter_map(|outcome| outcome.defect(self.sent)));
+        interruptions
     }
 }
 
-/// Runs the demo.
-pub async fn run(args: &DemoArgs) -> anyhow::Result<ExitCode> {
-    let say = Say::start();
-    let figures = timeout(LIMIT, run_scenario(args, &say))
-        .await
-        .with_context(|| {
-            format!(
-                "the demo did not finish within {LIMIT:?} (seed {})",
-                args.seed
-            )
-        })??;
+/// Runs the demo in virtual time, and writes its report.
+///
+/// Errors: the network has failed, or the report cannot be written.
+pub fn run(args: &DemoArgs) -> anyhow::Result<()> {
     if let Some(folder) = args.report.parent() {
-        std::fs::create_dir_all(folder).context("cannot create the report directory")?;
+        fs::create_dir_all(folder).with_context(|| {
+            let folder = folder.display();
+            format!("cannot create the folder {folder}; choose another path with --report")
+        })?;
     }
-    std::fs::write(&args.report, report::html(&figures))
+
+    opus_lab::run_paused(async {
+        let network = DemoNetwork::set(args.nodes.into(), args.seed)?;
+        run_on(network, args).await
+    })
+}
+
+async fn run_on(network: DemoNetwork, args: &DemoArgs) -> anyhow::Result<()> {
+    let say = Say::start();
+    say.step(&format!(
+        "{} nodes started over emulated wide-area links, in virtual time (seed {})",
+        args.nodes, args.seed
+    ));
+
+    let mut run = DemoRun {
+        args,
+        say,
+        network,
+        awaited: "the deployment",
+    };
+    let failed = || format!("the network failed with seed {}", args.seed);
+    let figures = timeout(LIMIT, run.play()).await.unwrap_or_else(|_| {
+        let (limit_s, awaited) = (LIMIT.as_secs(), run.awaited);
+        bail!("still waiting for {awaited} after {limit_s} virtual seconds")
+    });
+    let figures = figures.with_context(failed)?;
+
+    fs::write(&args.report, report::html(&figures))
         .with_context(|| format!("cannot write {}", args.report.display()))?;
     say.line(&report::summary(&figures));
     say.step(&format!("report: {}", args.report.display()));
-    Ok(if figures.has_passed() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
+
+    let interruptions = figures.interruptions();
+    ensure!(
+        interruptions.is_empty(),
+        "{}: {}",
+        failed(),
+        interruptions.join("; ")
+    );
+    Ok(())
 }
 
 /// One run of the demo's scenario.
 struct DemoRun<'a> {
     args: &'a DemoArgs,
-    say: &'a Say,
+    say: Say,
     network: DemoNetwork,
-}
-
-async fn run_scenario(args: &DemoArgs, say: &Say) -> anyhow::Result<DemoResult> {
-    let nodes = usize::from(args.nodes);
-    let network = DemoNetwork::set(nodes, args.seed)?;
-    say.step(&format!(
-        "{nodes} nodes started over emulated wide-area links (seed {})",
-        args.seed
-    ));
-    DemoRun { args, say, network }.run().await
+    /// What the run waits for, to be named if it exceeds [`LIMIT`].
+    awaited: &'static str,
 }
 
 impl DemoRun<'_> {
-    async fn run(mut self) -> anyhow::Result<DemoResult> {
+    async fn play(&mut self) -> anyhow::Result<DemoResult> {
         let nodes = usize::from(self.args.nodes);
         let apps = self.deploy().await?;
-        let lab = &self.network.lab;
-        let source = lab.attach(0, &apps[0], As::Source).await?;
+        let source = self.network.lab.attach(0, &apps[0], As::Source).await?;
         let followers = self.network.follow_everywhere(&apps[0]).await?;
         let (far, ends) = (nodes - 1, self.compete(&apps));
+
+        self.awaited = "all receivers to join the ticker";
         opus_lab::joined(&source, nodes - 1).await?;
         self.say
             .step(&format!("{} receivers joined the ticker", nodes - 1));
-        let before = self.network.converged_tree(&apps[0]).await?;
-        self.say.step(&report::tree_line(&before));
+        self.tree(&apps[0], "the ticker's first tree").await?;
+
+        self.awaited = "the website's first reply";
         let interval = Duration::from_millis(self.args.interval_ms);
         let publishing = Publishing::start(source, self.args.seed, interval);
         let stream = self.network.stream(&apps[1], ends, STREAM).await?;
-        let handles = (0..nodes).filter_map(|it| lab.handle(it).cloned());
+        let lab = &self.network.lab;
+        let handles = lab.running().map(|(_, handle)| handle.clone());
         let website = Website::open(lab, &apps[2], RATE).await?;
         let began = Instant::now();
         let overlays = apps.each_ref().map(|app| app.overlay);
         let sampling = Sampler::begin(handles.collect(), overlays, Arc::clone(&website.counts));
         website.wait_until_serving().await;
         self.say.step("the website is serving clients");
+
+        self.awaited = "the end of the flash crowd";
         // Early leases change hands after an epoch, so wait for the market to converge.
         drop(timeout(SETTLE_LIMIT, sampling.settles()).await);
-        let crowd = self.network.nearest(far, nodes.div_ceil(4));
-        website.crowd(&crowd, CROWD);
+        website.crowd(&self.network.nearest(far, nodes.div_ceil(4)), CROWD);
         self.say
             .step(&format!("flash crowd: {}x load near n{far}", CROWD / RATE));
-        tokio::time::sleep(PHASE).await;
+        let crowd_at = Instant::now();
+        sleep(PHASE).await;
+        let before = self.tree(&apps[0], "the ticker's tree under load").await?;
+
+        self.awaited = "the end of the site failure";
+        let (at, crowded) = (Instant::now(), website.counts.now());
         // Spare the source, both ends of the stream and the centre of the crowd.
         let spared = [0, ends.0, ends.1, far];
-        let busiest = before.busiest_inner(&spared);
-        let busiest = busiest.context("the tree has no inner node to kill; increase --nodes")?;
-        let lost = self.network.site(busiest, &spared);
-        let (at, crowded) = (Instant::now(), website.counts.now());
-        for &node in &lost {
-            website.hosts[node].abort();
-            self.network.lab.kill(node).await;
-        }
-        let orphans = report::orphans(&before, &lost).len();
-        self.say.step(&format!(
-            "site failure: {} killed; {orphans} nodes lost their parent",
-            report::names(&lost)
-        ));
-        tokio::time::sleep(PHASE).await;
-        let after = self.network.converged_tree(&apps[0]).await?;
-        self.say.step(&report::tree_line(&after));
-        let sent = publishing.stop().await?;
+        let lost = self.fail_site(&before, &website, &spared).await;
+        sleep(PHASE).await;
+        let after = self.tree(&apps[0], "the ticker's repaired tree").await?;
+
+        self.awaited = "all receivers to get the last tick";
+        let sent = publishing.stop().await.context("the ticker's source")?;
         self.say
             .step(&format!("{sent} ticks sent, all acknowledged"));
         let requests = website.counts.now();
@@ -213,6 +243,7 @@ impl DemoRun<'_> {
         let silences = outcomes.iter().map(|outcome| outcome.silence_after(at));
         let repair = silences.max().unwrap_or_default().saturating_sub(interval);
         stream.abort();
+
         Ok(DemoResult {
             seed: self.args.seed,
             nodes,
@@ -226,7 +257,7 @@ impl DemoRun<'_> {
             requests,
             crowded,
             samples,
-            events: [at - PHASE - began, at - began],
+            events: [crowd_at - began, at - began],
         })
     }
 
@@ -248,5 +279,36 @@ impl DemoRun<'_> {
             self.network.want(node, &apps[1], 0.8);
         }
         ends
+    }
+
+    /// Waits until the ticker's tree has converged, and prints its figures.
+    async fn tree(&mut self, ticker: &App, name: &'static str) -> anyhow::Result<TreeReport> {
+        self.awaited = name;
+        let tree = self.network.converged_tree(ticker).await.context(name)?;
+        self.say.step(&report::tree_line(&tree));
+        Ok(tree)
+    }
+
+    /// Kills the busiest inner node of `tree` and its nearest neighbours, and returns them.
+    async fn fail_site(
+        &mut self,
+        tree: &TreeReport,
+        website: &Website,
+        spared: &[usize],
+    ) -> Vec<usize> {
+        // A small tree may have no inner node but spared ones. Then the source's neighbours fail.
+        let centre = tree.busiest_inner(spared).unwrap_or(0);
+        let lost = self.network.site(centre, spared);
+        for &node in &lost {
+            website.hosts[node].abort();
+            self.network.lab.kill(node).await;
+        }
+
+        self.say.step(&format!(
+            "site failure: {} killed; {} nodes lost their parent",
+            report::names(&lost),
+            report::orphans(tree, &lost).len()
+        ));
+        lost
     }
 }

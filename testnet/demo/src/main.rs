@@ -22,9 +22,10 @@ fn main() -> ExitCode {
         .with_writer(stderr)
         .init();
     let args = Args::parse();
-    opus_lab::run_live(opus_demo::run(&args.demo)).unwrap_or_else(|error| {
+    if let Err(error) = opus_demo::run(&args.demo) {
         // If standard error is closed, the exit code still reports the failure.
         drop(writeln!(stderr(), "opus-demo: {error:#}"));
-        ExitCode::FAILURE
-    })
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
 }

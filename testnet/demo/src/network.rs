@@ -11,7 +11,7 @@ use std::{
 use opus_apps::App;
 use opus_core::Seed;
 use opus_ipc::{client::Attachment, message::As};
-use opus_lab::{Lab, LabConfig, TreeReport};
+use opus_lab::{Lab, LabConfig, SLACK_MS, TreeReport};
 use opus_net::{Topology, TransitStub, transit_stub::Parameters};
 use opus_samples::{
     lowloss::{self, Stream, Tally},
@@ -23,8 +23,6 @@ use super::{NODES_PER_FAILURE, followers::Followers};
 
 /// Side length of the emulated world in milliseconds of RTT, about the width of an ocean.
 const WORLD_MS: f64 = 90.0;
-/// Allowance for timer granularity in an emulated RTT on a busy machine, in milliseconds.
-const SLACK_MS: f64 = 4.0;
 /// Maximum time for the tree to converge.
 const CONVERGE_LIMIT: Duration = Duration::from_secs(12);
 

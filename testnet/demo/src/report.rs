@@ -110,7 +110,7 @@ fn rows(figures: &DemoResult) -> Vec<(&'static str, String)> {
 
 /// The result in plain words.
 fn verdict(figures: &DemoResult) -> String {
-    let outcome = if figures.has_passed() {
+    let outcome = if figures.interruptions().is_empty() {
         "Passed: website and ticker kept running"
     } else {
         "FAILED: a service was interrupted"

@@ -2,6 +2,10 @@
 //!
 //! A task per node serves it, in place of the node's process runner. Visitors resolve it through
 //! their node, and repeat a failed request as a gateway does.
+//!
+//! A replica listens only on a real socket, so requests cross the loopback interface. The paused
+//! clock does not wait for sockets, but advances to the next timer at each step of a request. That
+//! adds a few virtual milliseconds, on a slow machine as on a fast one.
 
 use std::{
     collections::BTreeMap,

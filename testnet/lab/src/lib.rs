@@ -2,8 +2,8 @@
 //!
 //! Each node runs the real `opus-node` runtime: the libp2p swarm, Noise, yamux, the behaviours, the
 //! data plane and IPC. Only the sockets are replaced, by [`EmulatedTransport`] and emulated
-//! datagrams. Tests use tokio's paused clock, which is fast and reproducible. The demo runs in real
-//! time. In a [`Town`], most nodes are behind routers, and depend on real circuit relays.
+//! datagrams. Tests and the demo use tokio's paused clock, so the machine's speed causes no
+//! timeout. In a [`Town`], most nodes are behind routers, and depend on real circuit relays.
 //!
 //! Limitations: all nodes share one process, so a node cannot exhaust a machine of its own. Loss on
 //! streams appears only as delay. Code that uses the system clock or other threads does not follow
