@@ -8,11 +8,14 @@ use opus_relay::FlowId;
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteArray, ByteBuf};
 
-pub(crate) use self::{join::ProxiedWelcome, programs::is_valid_name};
 pub use self::{
-    join::{FormerSource, JoinRefusal, JoinRequest, Welcome},
+    join::{FormerSource, JoinRefusal},
     member::{Edition, MemberRow, MemberState, Role, Uplink},
     programs::{Census, Program, Programs, SenderRow},
+};
+pub(crate) use self::{
+    join::{JoinRequest, ProxiedWelcome, Welcome},
+    programs::is_valid_name,
 };
 use crate::routes::RouteMessage;
 

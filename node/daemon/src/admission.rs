@@ -19,7 +19,7 @@ use crate::{backup::RESTORED_FILE, invite::read_ticket};
 
 /// The command that starts the node.
 #[derive(Debug)]
-pub(crate) enum StartedBy {
+pub enum StartedBy {
     Run,
     /// The node stops if it is not admitted.
     Join,
@@ -180,7 +180,7 @@ impl Entrance {
 }
 
 /// Sets the membership and the state of a stopped node aside. `config` lacks its invitation.
-pub(crate) fn leave_network(dir: &StateDir, config: &Config) -> Result<(), RunError> {
+pub fn leave_network(dir: &StateDir, config: &Config) -> Result<(), RunError> {
     enter_network(dir, config, &StartedBy::Join)?;
 
     // The peers of an open network would bring the node back.

@@ -5,7 +5,7 @@
 //! copy must not vote; `export` is the format in which an owner saves one.
 
 mod archive;
-pub(crate) mod export;
+pub mod export;
 mod pack;
 mod settings;
 mod stores;
@@ -30,47 +30,47 @@ pub use self::{
 /// A file in the data directory that makes the next start doubt its membership's state.
 pub(crate) const RESTORED_FILE: &str = "restored";
 /// The keys that commands read from the user's configuration directory. The node never does.
-pub(crate) const KEY_FILES: [&str; 2] = ["network.key", "owner.key"];
+pub const KEY_FILES: [&str; 2] = ["network.key", "owner.key"];
 /// The name, or the suffix, of what a restore has replaced.
 const REPLACED: &str = "before-restore";
 
 /// The directories of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct NodePlaces {
-    pub(crate) config_dir: PathBuf,
+pub struct NodePlaces {
+    pub config_dir: PathBuf,
     /// The directory of the [`KEY_FILES`].
-    pub(crate) key_dir: PathBuf,
-    pub(crate) data_dir: PathBuf,
-    pub(crate) home: Option<PathBuf>,
+    pub key_dir: PathBuf,
+    pub data_dir: PathBuf,
+    pub home: Option<PathBuf>,
 }
 
 /// The first entry of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct BackupHeader {
-    pub(crate) network: String,
-    pub(crate) peer: String,
+pub struct BackupHeader {
+    pub network: String,
+    pub peer: String,
     /// Seconds since 1970.
-    pub(crate) created_s: u64,
-    pub(crate) places: NodePlaces,
+    pub created_s: u64,
+    pub places: NodePlaces,
     /// Settings and shared keys from other directories. They return to the configuration directory.
-    pub(crate) external: Vec<PathBuf>,
+    pub external: Vec<PathBuf>,
     /// The keys' directory of the caller of `sudo`, for those that `places` lacks.
     #[serde(skip)]
-    pub(crate) other_key_dir: Option<PathBuf>,
+    pub other_key_dir: Option<PathBuf>,
 }
 
 /// What a backup contains.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct BackupSummary {
-    pub(crate) files: u64,
-    pub(crate) bytes: u64,
+pub struct BackupSummary {
+    pub files: u64,
+    pub bytes: u64,
     /// Those of the [`KEY_FILES`].
-    pub(crate) keys: Vec<String>,
+    pub keys: Vec<String>,
 }
 
 /// Why a backup is not written or restored.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BackupError {
+pub enum BackupError {
     #[error("it is not a backup of opus-node; nothing has changed")]
     Foreign,
     #[error("it is truncated or damaged; nothing has changed")]

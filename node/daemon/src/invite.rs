@@ -187,16 +187,16 @@ impl fmt::Debug for Access {
 
 /// The files of the current invitation, for the case that the next one is refused.
 #[derive(PartialEq, Eq)]
-pub(crate) struct Backup([(&'static str, Option<String>); 3]);
+pub struct Backup([(&'static str, Option<String>); 3]);
 
 impl Backup {
-    pub(crate) fn of(dir: &Path) -> Self {
+    pub fn of(dir: &Path) -> Self {
         let names = [KEY_FILE, TICKET_FILE, JOINED_FILE];
         Self(names.map(|name| (name, read_document(&dir.join(name)).ok())))
     }
 
     /// Puts these files back in place of `stored`, unless another command has replaced those.
-    pub(crate) fn restore(self, dir: &Path, stored: &Self) -> Result<(), StoreError> {
+    pub fn restore(self, dir: &Path, stored: &Self) -> Result<(), StoreError> {
         let failed = |error| StoreError {
             path: dir.to_owned(),
             error,

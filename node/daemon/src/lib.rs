@@ -65,7 +65,7 @@ async fn until_second_signal(drained: impl Future<Output = ()>, signals: &mut Si
 
 /// Runs a node until a signal or a client ends it. Start the log first.
 /// `run_kept` runs a kept `share` or `forward`.
-pub(crate) async fn run(
+pub async fn run(
     settings: Settings,
     started_by: StartedBy,
     invite_lock: InviteLock,
@@ -181,7 +181,7 @@ fn facts(
         page: Arc::default(),
         warnings: files.cautions.clone(),
         log,
-        service_check: crate::systemd::memory_check,
+        service_check: systemd::memory_check,
     }
 }
 

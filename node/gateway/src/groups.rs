@@ -69,7 +69,7 @@ struct HealthSample {
 }
 
 impl GatewayGroups {
-    pub(crate) fn new(tunnels: Tunnels) -> Self {
+    pub fn new(tunnels: Tunnels) -> Self {
         Self {
             tunnels,
             table: Arc::default(),
@@ -77,7 +77,7 @@ impl GatewayGroups {
     }
 
     /// Follows `hosts` until dropped.
-    pub(crate) async fn run(self, hosts: VirtualHosts) {
+    pub async fn run(self, hosts: VirtualHosts) {
         let handle = self.tunnels.handle();
         let is_named = |peer| {
             lock(&self.table)
@@ -116,7 +116,7 @@ impl GatewayGroups {
         })
     }
 
-    pub(crate) fn silent_peer(&self, name: &str) -> Option<NodeId> {
+    pub fn silent_peer(&self, name: &str) -> Option<NodeId> {
         lock(&self.table)
             .by_name
             .get(name)?
@@ -125,7 +125,7 @@ impl GatewayGroups {
     }
 
     /// Sends further visitors to the peers. Returns whether any takes them.
-    pub(crate) fn leave(&self) -> bool {
+    pub fn leave(&self) -> bool {
         let now = self.tunnels.handle().clock().now();
         let mut table = lock(&self.table);
         table.is_leaving = true;

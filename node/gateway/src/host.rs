@@ -27,13 +27,13 @@ pub type VirtualHosts = watch::Receiver<Vec<Arc<VirtualHost>>>;
 
 /// One name of an `http`, `https` or `tls` entry.
 pub struct VirtualHost {
-    pub(crate) gate: Arc<Gate>,
+    pub gate: Arc<Gate>,
     /// The entry's host, or one that redirects to it.
-    pub(crate) name: String,
-    pub(crate) certificate: Option<Certificate>,
+    pub name: String,
+    pub certificate: Option<Certificate>,
     /// The options with which that was made. They may be those of another entry for the name.
-    pub(crate) tls_options: BTreeMap<String, String>,
-    pub(crate) upstream: Upstream,
+    pub tls_options: BTreeMap<String, String>,
+    pub upstream: Upstream,
     /// The other gateways of the name.
     pub(super) peers: Vec<NodeId>,
     proxies: Vec<Block>,
@@ -43,7 +43,7 @@ pub struct VirtualHost {
 
 impl VirtualHost {
     /// An entry without a certificate.
-    pub(crate) fn new(gate: Gate, name: &str, upstream: Upstream) -> Self {
+    pub fn new(gate: Gate, name: &str, upstream: Upstream) -> Self {
         Self {
             name: name.to_owned(),
             certificate: None,
@@ -61,7 +61,7 @@ impl VirtualHost {
     }
 
     /// Errors: the files or the options for ACME are unusable.
-    pub(crate) fn new_certificate(&self, data_dir: &Path) -> Result<Certificate, String> {
+    pub fn new_certificate(&self, data_dir: &Path) -> Result<Certificate, String> {
         let option = |name| self.tls_options.get(name).cloned();
         let path = |name| option(name).map(Into::into);
         if let Some((chain, key)) = path("cert").zip(path("cert-key")) {
@@ -82,7 +82,7 @@ impl VirtualHost {
     }
 
     /// The reason why recent visitors were not served.
-    pub(crate) fn failure(&self) -> Option<String> {
+    pub fn failure(&self) -> Option<String> {
         let (at, cause) = lock(&self.unserved).clone()?;
         (at.elapsed() < UNSERVED_TIME).then(|| format!("visitors get 503: {cause}"))
     }
@@ -115,7 +115,7 @@ impl VirtualHost {
     }
 
     /// Whether a request could not tell it from the entry `gate` for `name`.
-    pub(crate) fn collides_with(&self, gate: &Gate, name: &str) -> bool {
+    pub fn collides_with(&self, gate: &Gate, name: &str) -> bool {
         let (own, other) = (&self.gate.url, &gate.url);
         self.name == name
             && self.serves(name, other.listen.port(), other.scheme != GateScheme::Http)

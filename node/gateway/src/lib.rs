@@ -54,14 +54,14 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Where the clients of a port go.
 #[derive(Clone)]
-pub(crate) enum Entrance {
+pub enum Entrance {
     Service(Gate),
     Shared(VirtualHosts),
 }
 
 /// Forwards clients until dropped. Outside loopback, the port is closed while the month has no
 /// budget for clients.
-pub(crate) async fn run(listener: TcpListener, entrance: Entrance, tunnels: Tunnels) {
+pub async fn run(listener: TcpListener, entrance: Entrance, tunnels: Tunnels) {
     let mut admission = tunnels.handle().traffic().admission();
     let Ok(address) = listener.local_addr() else {
         return;

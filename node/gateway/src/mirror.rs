@@ -112,7 +112,7 @@ enum MirrorFailure {
 type Flight = Shared<BoxFuture<'static, Result<(Bytes, Result<(), MirrorFailure>), MirrorFailure>>>;
 
 impl Mirrors {
-    pub(crate) fn new(tunnels: Tunnels) -> Self {
+    pub fn new(tunnels: Tunnels) -> Self {
         Self {
             tunnels,
             open: Arc::default(),
@@ -149,7 +149,7 @@ impl Mirrors {
     }
 
     /// Erases the mirrors that are not `in_use`, and maintains the others. Call it every second.
-    pub(crate) async fn retain(&self, in_use: impl FnOnce() -> BTreeSet<OverlayId>) {
+    pub async fn retain(&self, in_use: impl FnOnce() -> BTreeSet<OverlayId>) {
         let mut open = self.open.lock().await;
         let in_use = in_use();
         for (overlay, (mirror, guard)) in std::mem::take(&mut *open) {
@@ -245,7 +245,7 @@ impl SiteMirror {
     }
 
     /// Why it does not serve the current release by itself, and the fix if that needs one.
-    pub(crate) fn problem(&self) -> Option<(String, Option<&'static str>)> {
+    pub fn problem(&self) -> Option<(String, Option<&'static str>)> {
         let current = self.0.terms.borrow().listed[0];
         let state = self.0.state.borrow();
         match &state.failure {

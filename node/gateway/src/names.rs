@@ -60,7 +60,7 @@ struct Lookup {
 }
 
 /// Starts the responder, which runs until dropped. Errors: the address cannot be bound.
-pub(crate) async fn start(config: DnsConfig, handle: Handle) -> io::Result<Server> {
+pub async fn start(config: DnsConfig, handle: Handle) -> io::Result<Server> {
     let names = Names {
         handle,
         zone: config.zone,
@@ -71,7 +71,7 @@ pub(crate) async fn start(config: DnsConfig, handle: Handle) -> io::Result<Serve
 }
 
 /// Like [`start`], for the names that are delegated to this gateway.
-pub(crate) async fn start_delegated(
+pub async fn start_delegated(
     ip: std::net::IpAddr,
     groups: GatewayGroups,
     handle: Handle,

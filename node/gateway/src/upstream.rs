@@ -56,7 +56,7 @@ struct KnownService {
 }
 
 impl Upstream {
-    pub(crate) fn new(gate: &Gate, mirrors: &Mirrors) -> Self {
+    pub fn new(gate: &Gate, mirrors: &Mirrors) -> Self {
         Self {
             links: ReplicaLinks::new(gate.app.clone(), mirrors.tunnels.clone()),
             mirrors: (gate.url.scheme != GateScheme::Tls).then(|| mirrors.clone()),
@@ -75,7 +75,7 @@ impl Upstream {
     }
 
     /// Reads the spec, checks the permit, and closes old connections. Call it every second.
-    pub(crate) async fn refresh(&self) -> Result<ServiceView, Refusal> {
+    pub async fn refresh(&self) -> Result<ServiceView, Refusal> {
         self.links.expire();
         let view = self.read_view().await;
         *lock(&self.view) = view.as_ref().ok().cloned();
@@ -87,7 +87,7 @@ impl Upstream {
         view
     }
 
-    pub(crate) fn mirrored(&self) -> Option<OverlayId> {
+    pub fn mirrored(&self) -> Option<OverlayId> {
         *lock(&self.mirrored)
     }
 

@@ -1,6 +1,5 @@
 //! The transport of the protocol `permit`: dials peers, limits their rate, and passes their
-//! messages to
-//! the site manager, which decides what to request and what to reply.
+//! messages to the site manager, which decides what to request and what to reply.
 
 use std::{
     collections::{BTreeMap, VecDeque, btree_map::Entry},

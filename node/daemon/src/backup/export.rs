@@ -33,29 +33,29 @@ const TAG_SECRET: u8 = 2;
 
 /// The origin of an export.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ExportHeader {
+pub struct ExportHeader {
     /// `name.owner`.
-    pub(crate) app: String,
-    pub(crate) generation: u64,
-    pub(crate) rev: u64,
+    pub app: String,
+    pub generation: u64,
+    pub rev: u64,
     /// The quota, which may be below the size of the entries.
-    pub(crate) bytes_max: u64,
+    pub bytes_max: u64,
     /// Seconds since 1970.
-    pub(crate) created_s: u64,
+    pub created_s: u64,
 }
 
 /// What an export contains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ExportTotals {
-    pub(crate) keys: u64,
+pub struct ExportTotals {
+    pub keys: u64,
     pub(crate) secrets: u64,
     /// The size of the keys, as the quota counts it.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
 }
 
 /// Why an export is not read.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ExportError {
+pub enum ExportError {
     #[error("it is not a file from `opus-node state export`")]
     Foreign,
     #[error("it is truncated or damaged")]
@@ -67,13 +67,13 @@ pub(crate) enum ExportError {
 }
 
 #[derive(Debug)]
-pub(crate) struct ExportWriter<W> {
+pub struct ExportWriter<W> {
     to: Hashed<W>,
     totals: ExportTotals,
 }
 
 #[derive(Debug)]
-pub(crate) struct ExportReader<R> {
+pub struct ExportReader<R> {
     from: Hashed<R>,
     header: ExportHeader,
     totals: ExportTotals,
@@ -83,7 +83,7 @@ pub(crate) struct ExportReader<R> {
 }
 
 impl<W: Write> ExportWriter<W> {
-    pub(crate) fn new(to: W, header: &ExportHeader) -> io::Result<Self> {
+    pub fn new(to: W, header: &ExportHeader) -> io::Result<Self> {
         let mut writer = Self {
             to: Hashed::new(to),
             totals: ExportTotals::default(),
@@ -94,7 +94,7 @@ impl<W: Write> ExportWriter<W> {
         Ok(writer)
     }
 
-    pub(crate) fn add(&mut self, entry: &StateEntry) -> io::Result<()> {
+    pub fn add(&mut self, entry: &StateEntry) -> io::Result<()> {
         if let Some(bucket) = &entry.bucket {
             self.to.write_all(&[TAG_KEY])?;
             self.write_field(bucket.as_bytes())?;
@@ -108,7 +108,7 @@ impl<W: Write> ExportWriter<W> {
         Ok(())
     }
 
-    pub(crate) fn finish(mut self) -> io::Result<ExportTotals> {
+    pub fn finish(mut self) -> io::Result<ExportTotals> {
         self.to.write_all(&[TAG_END])?;
         self.to.write_hash()?;
         Ok(self.totals)
@@ -123,7 +123,7 @@ impl<W: Write> ExportWriter<W> {
 
 impl<R: Read> ExportReader<R> {
     /// Reads the header.
-    pub(crate) fn new(from: R) -> Result<Self, ExportError> {
+    pub fn new(from: R) -> Result<Self, ExportError> {
         let mut from = Hashed::new(from);
         let mut magic = Vec::new();
         (&mut from)
@@ -152,7 +152,7 @@ impl<R: Read> ExportReader<R> {
 
     /// Returns the next entries, which fit into one call. Only the final `None` tells that they
     /// were intact.
-    pub(crate) fn batch(&mut self) -> Result<Option<Vec<StateEntry>>, ExportError> {
+    pub fn batch(&mut self) -> Result<Option<Vec<StateEntry>>, ExportError> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         while let Some(entry) = self.next_entry()? {
             let bucket = entry.bucket.as_deref().unwrap_or_default();
@@ -166,12 +166,12 @@ impl<R: Read> ExportReader<R> {
         Ok((!entries.is_empty()).then_some(entries))
     }
 
-    pub(crate) const fn header(&self) -> &ExportHeader {
+    pub const fn header(&self) -> &ExportHeader {
         &self.header
     }
 
     /// The entries so far.
-    pub(crate) const fn totals(&self) -> ExportTotals {
+    pub const fn totals(&self) -> ExportTotals {
         self.totals
     }
 

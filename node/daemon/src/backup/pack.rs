@@ -36,7 +36,7 @@ const WALKS: usize = 2;
 
 /// Writes the node of `header` to `file`, which only its owner can read. An earlier backup there
 /// stays until the new one is complete.
-pub(crate) fn pack(header: &BackupHeader, file: &Path) -> Result<BackupSummary, BackupError> {
+pub fn pack(header: &BackupHeader, file: &Path) -> Result<BackupSummary, BackupError> {
     let is_replaceable =
         |metadata: fs::Metadata| metadata.is_file() && (metadata.len() == 0 || is_backup(file));
     if !fs::metadata(file).map_or(true, is_replaceable) {

@@ -17,7 +17,7 @@ const BLOCK_BYTES: usize = 4_096;
 
 /// Copies the stores from the data directory `old` to `new`, all or none. Returns the new name of
 /// those that were there.
-pub(crate) fn copy_stores(old: &Path, new: &Path) -> Result<Option<PathBuf>, BackupError> {
+pub fn copy_stores(old: &Path, new: &Path) -> Result<Option<PathBuf>, BackupError> {
     let (from, to) = (old.join(STORES_DIR), new.join(STORES_DIR));
     if !from.exists() {
         return Ok(None);

@@ -29,8 +29,8 @@ pub(super) const STAGE_PREFIX: &str = ".restore-";
 
 /// A backup whose checksum and names are valid.
 #[derive(Debug)]
-pub(crate) struct VerifiedBackup {
-    pub(crate) header: BackupHeader,
+pub struct VerifiedBackup {
+    pub header: BackupHeader,
     file: File,
     path: PathBuf,
     /// The settings, the keys and the identity, by their entries' names.
@@ -39,7 +39,7 @@ pub(crate) struct VerifiedBackup {
 
 /// How to treat the node that may be there already.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RestoreMode {
+pub enum RestoreMode {
     /// Refuses to replace another identity or key.
     Careful,
     /// Sets them aside.
@@ -50,7 +50,7 @@ pub(crate) enum RestoreMode {
 
 impl VerifiedBackup {
     /// Reads the whole file.
-    pub(crate) fn open(path: &Path) -> Result<Self, BackupError> {
+    pub fn open(path: &Path) -> Result<Self, BackupError> {
         // A pipe could not be read twice.
         if !fs::metadata(path).map_err(failed("read", path))?.is_file() {
             return Err(BackupError::Foreign);
@@ -83,7 +83,7 @@ impl VerifiedBackup {
     }
 
     /// Puts the node into `places`. Returns the files and directories that it has set aside.
-    pub(crate) fn restore(
+    pub fn restore(
         &self,
         places: &NodePlaces,
         mode: RestoreMode,
@@ -118,7 +118,7 @@ impl VerifiedBackup {
     }
 
     /// The external files, at the paths that they have after a restore to `places`.
-    pub(crate) fn external(&self, places: &NodePlaces) -> Vec<(PathBuf, PathBuf)> {
+    pub fn external(&self, places: &NodePlaces) -> Vec<(PathBuf, PathBuf)> {
         let paths = self.header.external.iter().enumerate();
         let new_path = |(index, old): (usize, &PathBuf)| {
             let name = external_name(index, old);
@@ -316,7 +316,7 @@ impl VerifiedBackup {
 }
 
 /// Returns `path` with `suffix`, and with a number if that name is taken.
-pub(crate) fn free_path(path: &Path, suffix: &str) -> PathBuf {
+pub fn free_path(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
 

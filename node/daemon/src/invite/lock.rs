@@ -8,7 +8,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The lock on a configuration directory. The default holds nothing.
 #[derive(Debug, Default)]
-pub(crate) struct InviteLock {
+pub struct InviteLock {
     _dir: Option<File>,
 }
 
@@ -16,7 +16,7 @@ impl InviteLock {
     /// Creates and locks `dir`, if the file system allows it. Storing names any other problem.
     ///
     /// Errors: another command keeps the lock.
-    pub(crate) fn acquire(dir: &Path) -> io::Result<Self> {
+    pub fn acquire(dir: &Path) -> io::Result<Self> {
         let opened = opus_keys::sys::create_dir(dir, 0o755).and_then(|()| File::open(dir));
         let Ok(file) = opened else {
             return Ok(Self::default());

@@ -8,9 +8,9 @@ use std::{
 use super::Scope;
 
 /// The users and groups of the system service, in the format of `systemd-sysusers`.
-pub const SYSUSERS: &str = include_str!("../../package/opus-node.sysusers");
+pub const SYSUSERS: &str = include_str!("../../../package/opus-node.sysusers");
 
-const TEMPLATE: &str = include_str!("../../package/opus-node.service");
+const TEMPLATE: &str = include_str!("../../../package/opus-node.service");
 
 /// The program in the template.
 const PACKAGED_PROGRAM: &str = "/usr/bin/opus-node";

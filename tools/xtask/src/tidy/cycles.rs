@@ -11,7 +11,9 @@ const CYCLE: Rule = Rule {
 };
 
 /// The directories whose crates are checked.
-const CHECKED: [&str; 4] = [
+const CHECKED: [&str; 6] = [
+    "node/api/",
+    "node/cli/",
     "behaviours/",
     "node/config/",
     "node/transport/",
