@@ -21,11 +21,13 @@ use std::{
 use opus_core::{Deadline, Input, Lane, Machine, NodeId, Offence, Output, Rng, Time, Timers};
 
 pub use self::wire::RosterMessage;
-use self::{link::RosterLink, roll::RollCall, wire::Body};
+use self::{
+    link::RosterLink,
+    roll::{PEERS_MAX, RollCall},
+    wire::Body,
+};
 use crate::{admission::Admission, roster::StatementError, statement::Statement};
 
-/// Maximum connected peers. Overflow: further ones are ignored.
-const PEERS_MAX: usize = 16_384;
 /// News waits this long for more news. A node with many peers waits longer, up to the maximum.
 const BATCH_MIN: Duration = Duration::from_millis(50);
 const BATCH_PER_PEER: Duration = Duration::from_millis(3);

@@ -197,16 +197,5 @@ fn lead_section(id: &str, title: &str, content: &Markup) -> Markup {
 
 /// Like [`lead_section`], but folded away until the reader opens it.
 fn section(id: &str, title: &str, content: &Markup) -> Markup {
-    folded_section(id, title, content, false)
-}
-
-fn folded_section(id: &str, title: &str, content: &Markup, is_open: bool) -> Markup {
-    html! {
-        section .folded aria-labelledby=(id) {
-            details open[is_open] {
-                summary { h2 id=(id) tabindex="-1" { (title) } }
-                (content)
-            }
-        }
-    }
+    findings::folded_section(id, title, content, false)
 }

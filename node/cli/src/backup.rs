@@ -1,19 +1,10 @@
 //! `backup` and `restore`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use opus_api::page::words::{Unit, count, span};
-use opus_config::{
-    BaseDirectories, JOINED_FILE, Sources,
-    identity::{self, Identity},
-    keys,
-    layers::Values,
-    owner,
-    wall_clock::since_1970,
-};
-use opus_daemon::backup::{
-    BackupError, BackupHeader, NodePlaces, RestoreMode, VerifiedBackup, pack,
-};
+use opus_config::{BaseDirectories, identity, keys, layers::Values, wall_clock::since_1970};
+use opus_daemon::backup::{BackupError, RestoreMode, VerifiedBackup, pack};
 use opus_ipc::message::{ConfigView, NodeConfig, network::NetworkUpdate};
 use serde_json::json;
 
@@ -22,8 +13,8 @@ use super::{
     connect::{connect, names_node},
     executor::blocking,
     exit::{Exit, Failure},
-    join, network_key,
     output::{Output, note, warn},
+    places::{has_identity, header_of, places_for, view_of},
     service::{self, ServiceChoice},
     sources::sources,
     state::has_stores,
@@ -160,51 +151,6 @@ pub(super) fn restore(
     })
 }
 
-/// Describes the node with these `settings`. `directories`: those of its user.
-pub(super) fn header_of(
-    settings: &ConfigView,
-    directories: &BaseDirectories,
-) -> Result<BackupHeader, Failure> {
-    let no_home = || Failure::usage("there is no home directory; set HOME");
-    let data_dir = settings.path(keys::DATA_DIR.name).ok_or_else(no_home)?;
-    let identity = Identity::load(&data_dir.join(identity::FILE)).map_err(|error| {
-        Failure::from(error).help("run this as the node's user, or with sudo for the service")
-    })?;
-
-    let mut files = setting_files(settings);
-    let config_dir = match files.iter().find(|file| file.ends_with(JOINED_FILE)) {
-        Some(joined) => joined.parent().map(Path::to_owned),
-        None if service::is_system_node(&data_dir) => Some(opus_config::SYSTEM_CONFIG_DIR.into()),
-        None => directories.config_dir(),
-    };
-    let config_dir = config_dir.ok_or_else(no_home)?;
-
-    files.extend(settings.path(keys::PSK_FILE.name));
-    files.retain(|file| {
-        file.parent() != Some(&config_dir) && *file != data_dir.join(owner::FILE) && file.is_file()
-    });
-    files.sort();
-    files.dedup();
-
-    let places = NodePlaces {
-        key_dir: network_key::key_dir(directories).unwrap_or_else(|| config_dir.clone()),
-        home: directories.home.clone(),
-        config_dir,
-        data_dir,
-    };
-    Ok(BackupHeader {
-        network: settings
-            .text(keys::NETWORK.name)
-            .unwrap_or_default()
-            .to_owned(),
-        peer: identity.peer().to_string(),
-        created_s: since_1970().as_secs(),
-        places,
-        external: files,
-        other_key_dir: service::sudo_user_directories().and_then(|caller| caller.config_dir()),
-    })
-}
-
 /// The settings of the running node, or else of the next start.
 pub(super) fn settings_of_node(global: &Global) -> Result<ConfigView, Failure> {
     let running = blocking(async {
@@ -229,53 +175,6 @@ pub(super) fn settings_of_node(global: &Global) -> Result<ConfigView, Failure> {
     let service = view_of(&service::system_sources());
     let is_service = !names_node(global) && !has_identity(&own) && has_identity(&service);
     Ok(if is_service { service } else { own })
-}
-
-/// The settings of `sources`, as a running node would report them.
-pub(super) fn view_of(sources: &Sources) -> ConfigView {
-    let working_dir = std::env::current_dir().unwrap_or_default();
-    ConfigView {
-        settings: opus_config::load_leniently(sources).0.settings(),
-        working_dir: working_dir.display().to_string(),
-    }
-}
-
-pub(super) fn has_identity(settings: &ConfigView) -> bool {
-    let dir = settings.path(keys::DATA_DIR.name);
-    dir.is_some_and(|dir| dir.join(identity::FILE).exists())
-}
-
-/// The directories that a node of `network` has with these `sources`.
-pub(super) fn places_for(sources: Sources, network: &str) -> Result<NodePlaces, Failure> {
-    let config_dir = join::config_dir(&sources)?;
-    let home = sources.directories.home.clone();
-    let mut sources = join::without_invitations(sources);
-
-    let given = sources.flags.insert(keys::NETWORK.key, network.into());
-    if given.is_some_and(|given| given.as_str() != Some(network)) {
-        let message = format!("the backup is of the network {network:?}; nothing has changed");
-        return Err(Failure::failed(message));
-    }
-
-    let (merged, _) = opus_config::load_leniently(&sources);
-    let data_dir = merged.get(&keys::DATA_DIR);
-    let data_dir = data_dir
-        .ok_or_else(|| Failure::failed("the backup names no valid network; nothing has changed"))?;
-    Ok(NodePlaces {
-        key_dir: config_dir.clone(),
-        data_dir: std::path::absolute(&data_dir).unwrap_or(data_dir),
-        config_dir,
-        home,
-    })
-}
-
-/// The files from which `settings` stem.
-pub(super) fn setting_files(settings: &ConfigView) -> Vec<PathBuf> {
-    let origins = settings
-        .settings
-        .iter()
-        .map(|setting| Path::new(&settings.working_dir).join(&setting.origin));
-    origins.filter(|path| path.is_file()).collect()
 }
 
 impl Failure {

@@ -24,10 +24,9 @@ use super::{
     connect::connect,
     exit::{Exit, Failure},
     identify::{find_targets, parse_node},
-    invite::ask,
     members::{mention, uninformed, wait_for_members},
     network_key::NetworkKeyArg,
-    output::{Output, warn},
+    output::{Output, ask, warn},
 };
 
 /// Statements in one call, which then stays within the limits of a message.

@@ -173,9 +173,9 @@ pub(super) async fn serve(session: &Session, args: &ForwardArgs) -> Result<(), F
         addresses.push(at.to_string());
         let opener = Arc::clone(&opener);
         match listener {
-            Listener::Tcp(listener) => tokio::spawn(tcp::serve(listener, opener, target)),
-            Listener::Udp(socket) => tokio::spawn(udp::serve(socket, opener, target)),
-        };
+            Listener::Tcp(listener) => drop(tokio::spawn(tcp::serve(listener, opener, target))),
+            Listener::Udp(socket) => drop(tokio::spawn(udp::serve(socket, opener, target))),
+        }
     }
     let fields = json!({"app": app, "listen": addresses});
     session.event("ready", fields, &lines.join("\n"));

@@ -1,20 +1,15 @@
 //! `invite` prints an invitation code, and `join` starts a node from one.
 
-use std::{
-    io::{self, BufRead, IsTerminal, Write},
-    path::Path,
-    time::Duration,
-};
+use std::{io, path::Path, time::Duration};
 
 use libp2p::{Multiaddr, multiaddr::Protocol};
 use opus_config::{
-    Config, MergedConfig, Sources,
+    Config, Sources,
     keys::{self, public_key},
-    layers::Values,
 };
 use opus_daemon::{
     StartedBy,
-    invite::{ADDRESSES_MAX, Access, Backup, CodeError, Invite, Proposal, addresses},
+    invite::{ADDRESSES_MAX, Access, Backup, Invite, Proposal, addresses},
 };
 use opus_ipc::{
     client::Client,
@@ -25,6 +20,7 @@ use serde_json::json;
 
 use super::{
     args::{Global, RunArgs},
+    code::{accept, confirm, parse},
     connect::connect,
     exit::{Exit, Failure},
     join::{self, without_invitations},
@@ -38,9 +34,6 @@ use super::{
 /// A node's socket answers shortly before its listeners are up; `invite` waits this often.
 const LISTEN_ATTEMPTS: u32 = 30;
 const LISTEN_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Maximum bytes that `join -` reads; the longest code has under 1,000.
-const INPUT_BYTES_MAX: usize = 65_536;
 
 /// Options of `invite`.
 #[derive(Clone, Debug, clap::Args)]
@@ -171,19 +164,6 @@ pub(super) fn join(global: &Global, args: &JoinArgs) -> Result<Exit, Failure> {
     })
 }
 
-/// Parses `code`, shows its proposals, and keeps only the accepted ones.
-///
-/// Errors: the code is invalid (exit 2).
-pub(super) fn accept(code: &str, yes: bool) -> Result<Invite, Failure> {
-    let mut invite = parse(code)?;
-    confirm(
-        &mut invite,
-        yes,
-        Sources::of_process(None, Values::new(), false),
-    );
-    Ok(invite)
-}
-
 async fn choose_addresses(
     client: &Client,
     config: &ConfigView,
@@ -284,82 +264,6 @@ fn explain(invite: &Invite) {
              with --address and a port that your router forwards"
         ));
     }
-}
-
-fn parse(code: &str) -> Result<Invite, Failure> {
-    if code != "-" {
-        return Ok(code.parse()?);
-    }
-    if io::stdin().is_terminal() {
-        note("paste the code; Ctrl-D ends the input");
-    }
-    let mut input = io::stdin().lock();
-    let mut bytes = Vec::new();
-    // A terminal or a pipe may stay open after the code.
-    loop {
-        let count = bytes.write(input.fill_buf().unwrap_or_default())?;
-        input.consume(count);
-        opus_text::file::check_size(bytes.len() as u64, INPUT_BYTES_MAX).map_err(|error| {
-            Failure::usage(format!("standard input has no invitation code; {error}"))
-        })?;
-        let text = match opus_text::decode(&bytes) {
-            Ok(text) => text,
-            // A read may end within a character.
-            Err(_) if count > 0 => continue,
-            Err(error) => return Err(Failure::usage(format!("standard input, {error}"))),
-        };
-        match text.parse() {
-            Err(CodeError::Prefix | CodeError::Checksum) if count > 0 => {}
-            parsed => return Ok(parsed?),
-        }
-    }
-}
-
-/// The settings that a proposal would replace. Flags and variables last for one run only.
-fn defaults(sources: Sources) -> MergedConfig {
-    let mut sources = without_invitations(sources);
-    sources.flags.retain(|key, _| *key == keys::PROFILE.key);
-    sources
-        .variables
-        .retain(|name, _| *name == keys::PROFILE.variable());
-    let (lenient, _) = opus_config::load_leniently(&sources);
-    sources.flags.insert(keys::DATA_DIR.key, "/dev/null".into());
-    sources.strict = false;
-    Config::load(&sources).map_or(lenient, |(_, merged)| merged)
-}
-
-fn confirm(invite: &mut Invite, yes: bool, sources: Sources) {
-    let defaults = defaults(sources);
-    let can_ask = io::stdin().is_terminal() && !yes;
-    invite.proposals.retain(|proposal| {
-        let lends_more = proposal.lends_more_than(&defaults);
-        let default = defaults.value(&proposal.key()).filter(|_| lends_more);
-        let remark = default.map(|it| format!(", which lends more than your default of {it}"));
-        let need = proposal.unmet_need();
-        let need = need.map(|it| format!(", which is below the {it} that a member needs"));
-        let is_kept = yes || can_ask || !(lends_more || need.is_some());
-        let remark = remark.or(need).unwrap_or_default();
-        if is_kept {
-            note(&format!("the invitation proposes {proposal}{remark}"));
-        } else {
-            note(&format!(
-                "ignoring the proposal {proposal}{remark}; --yes accepts it"
-            ));
-        }
-        is_kept
-    });
-    if can_ask && !invite.proposals.is_empty() && !ask("Accept these proposals?") {
-        invite.proposals.clear();
-        note("joining without the proposals");
-    }
-}
-
-/// Asks for confirmation. The default is no.
-pub(super) fn ask(question: &str) -> bool {
-    let mut answer = String::new();
-    write!(io::stderr(), "{question} [y/N] ").is_ok()
-        && io::stdin().read_line(&mut answer).is_ok()
-        && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
 }
 
 fn warn_of_overrides(invite: &Invite, dir: &Path, sources: Sources) {

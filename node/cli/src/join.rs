@@ -1,13 +1,16 @@
 //! The local effects of `join`: it stores the invitation, and carries over the owner's limits.
 
 use std::{
-    fs::{File, TryLockError},
+    fs::{self, File, TryLockError},
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use opus_config::{Sources, keys, owner, state::StateDir};
-use opus_daemon::invite::{Invite, InviteLock, JOINED_FILE};
+use opus_daemon::{
+    backup::free_path,
+    invite::{Invite, InviteLock, JOINED_FILE, KEY_FILE, TICKET_FILE},
+};
 use opus_ipc::message::NodeDrain;
 use tokio::time::{sleep, timeout};
 
@@ -179,4 +182,17 @@ pub(super) fn config_dir(sources: &Sources) -> Result<PathBuf, Failure> {
     sources.directories.config_dir().ok_or_else(|| {
         Failure::usage("there is no home directory for joined.toml; set HOME or XDG_CONFIG_HOME")
     })
+}
+
+/// Renames the files of the invitation in `dir`. Returns their new paths.
+pub(super) fn set_aside(dir: &Path, suffix: &str) -> Result<Vec<PathBuf>, Failure> {
+    let mut moved = Vec::new();
+    for path in [TICKET_FILE, KEY_FILE, JOINED_FILE].map(|name| dir.join(name)) {
+        if path.exists() {
+            let aside = free_path(&path, suffix);
+            fs::rename(&path, &aside).map_err(Failure::cannot("move", &path))?;
+            moved.push(aside);
+        }
+    }
+    Ok(moved)
 }

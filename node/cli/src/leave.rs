@@ -1,26 +1,19 @@
 //! `leave`: takes this node out of the network that it has joined or created.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
-
 use opus_config::{Config, JOINED_FILE, keys, layers::Values, state::StateDir};
-use opus_daemon::{
-    backup::free_path,
-    invite::{InviteLock, KEY_FILE, TICKET_FILE},
-};
+use opus_daemon::invite::InviteLock;
 use opus_ipc::message::{NodeStatus, machines::NetworkAmend};
 use serde_json::json;
 
 use super::{
     args::{Global, NodeArgs},
-    backup::{setting_files, settings_of_node},
+    backup::settings_of_node,
     connect::connect,
     executor::blocking,
     exit::{Exit, Failure},
     join,
     output::{Output, note, warn},
+    places::{is_system_node, setting_files},
     service,
     sources::sources,
     state::has_stores,
@@ -48,7 +41,7 @@ pub(super) fn leave(global: &Global, output: &mut Output) -> Result<Exit, Failur
         })?;
     }
 
-    let is_system = service::is_system_node(&data_dir);
+    let is_system = is_system_node(&data_dir);
     let own = if is_system {
         service::system_sources()
     } else {
@@ -72,7 +65,7 @@ pub(super) fn leave(global: &Global, output: &mut Output) -> Result<Exit, Failur
     let dir = StateDir::open(&data_dir).map_err(|error| Failure::failed(error.to_string()))?;
     opus_daemon::leave_network(&dir, &config)
         .map_err(|error| Failure::failed(error.to_string()))?;
-    let moved = set_aside(config_dir, ".left")?;
+    let moved = join::set_aside(config_dir, ".left")?;
 
     if is_closed && !farewell.is_heard {
         warn("no member was told, so this machine stays listed: opus-node members forget NAME");
@@ -86,19 +79,6 @@ pub(super) fn leave(global: &Global, output: &mut Output) -> Result<Exit, Failur
     note("the identity and your keys stay; `opus-node join CODE` brings the node back as it was");
     let document = json!({"network": network, "told": farewell.is_heard, "moved": moved});
     output.done(&document, |to| writeln!(to, "left the network {network}"))
-}
-
-/// Renames the files of the invitation in `dir`. Returns their new paths.
-pub(super) fn set_aside(dir: &Path, suffix: &str) -> Result<Vec<PathBuf>, Failure> {
-    let mut moved = Vec::new();
-    for path in [TICKET_FILE, KEY_FILE, JOINED_FILE].map(|name| dir.join(name)) {
-        if path.exists() {
-            let aside = free_path(&path, suffix);
-            fs::rename(&path, &aside).map_err(Failure::cannot("move", &path))?;
-            moved.push(aside);
-        }
-    }
-    Ok(moved)
 }
 
 #[derive(Debug, Default)]

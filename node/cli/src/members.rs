@@ -25,9 +25,8 @@ use super::{
     connect::connect,
     exit::{Exit, Failure},
     identify::{find_node, parse_node},
-    invite::ask,
     network_key::{NetworkKeyArg, require_closed},
-    output::{Output, note, print_error, table, warn},
+    output::{Output, ask, note, print_error, table, warn},
 };
 
 /// Members dial their server at least every 8 s, and a dial may take 10 s.

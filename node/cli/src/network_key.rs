@@ -9,7 +9,7 @@ use opus_member::NetworkKey;
 
 use super::{
     exit::{Exit, Failure},
-    service::sudo_user_directories,
+    sources::sudo_user_directories,
 };
 
 const KEY_FILE: &str = "network.key";

@@ -175,6 +175,14 @@ pub(super) fn note(text: &str) {
 }
 
 /// The text that `write` produces.
+/// Asks for confirmation. The default is no.
+pub(super) fn ask(question: &str) -> bool {
+    let mut answer = String::new();
+    write!(io::stderr(), "{question} [y/N] ").is_ok()
+        && io::stdin().read_line(&mut answer).is_ok()
+        && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
+}
+
 #[cfg(test)]
 pub(super) fn rendered(write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> String {
     let mut text = Vec::new();

@@ -18,17 +18,15 @@ use opus_daemon::{
 use opus_ipc::endpoint::SYSTEM_DIR;
 use serde_json::json;
 
+pub(super) use self::installer::Installer;
 use self::manager::Manager;
-pub(super) use self::{hand_over::sudo_user_directories, installer::Installer};
 use super::{
     args::{Global, RunArgs},
     exit::{Exit, Failure},
     output::{Output, note, print_error},
+    places::{STATE_DIR, is_system_node, view_of},
     sources::run_flags,
 };
-
-/// The system service's data directory, `StateDirectory` in its unit.
-const STATE_DIR: &str = "/var/lib/opus";
 
 /// The options of commands that can install the service instead of running a node.
 #[derive(Args, Clone, Copy, Debug)]
@@ -111,11 +109,6 @@ impl ServiceChoice {
     }
 }
 
-/// Whether the node in `data_dir` is that of the system service.
-pub(super) fn is_system_node(data_dir: &Path) -> bool {
-    data_dir == Path::new(STATE_DIR)
-}
-
 /// The sources of the system service's settings.
 pub(super) fn system_sources() -> Sources {
     sources_of(directories(Scope::System))
@@ -129,7 +122,7 @@ pub(super) fn uninstall_if_node(data_dir: &Path, pid: Option<u32>) -> Result<(),
 
     let is_system = is_system_node(data_dir);
     let manager = Manager::find(scope(!is_system))?;
-    let of_user = super::backup::view_of(&sources_of(directories(Scope::User)));
+    let of_user = view_of(&sources_of(directories(Scope::User)));
     let is_stopped_service = manager.has_unit()
         && of_user.path(opus_config::keys::DATA_DIR.name).as_deref() == Some(data_dir);
     if is_system || is_stopped_service || pid.is_some_and(|pid| manager.runs(pid)) {
@@ -162,7 +155,7 @@ fn not_for_service(what: &str) -> Failure {
 
 fn install(args: &InstallArgs, output: &mut Output) -> Result<Exit, Failure> {
     let scope = scope(args.user);
-    let accept = |code| super::invite::accept(code, args.yes);
+    let accept = |code| super::code::accept(code, args.yes);
     let invite = args.code.as_deref().map(accept).transpose()?;
     let config = checked_config(scope, invite.as_ref())?;
 

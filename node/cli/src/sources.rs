@@ -1,9 +1,9 @@
 //! Turns command-line options into sources of configuration.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, process::Command};
 
 use opus_config::{
-    Config, MergedConfig, Sources,
+    BaseDirectories, Config, MergedConfig, Sources,
     keys::{self, KEYS, nearest},
     layers::Values,
 };
@@ -81,6 +81,27 @@ pub(super) fn run_flags(run: &RunArgs) -> Values {
         .into_iter()
         .filter_map(|(key, value)| Some((key, value?)));
     present.collect()
+}
+
+/// The default directories of the user who has called `sudo`.
+pub(super) fn sudo_user_directories() -> Option<BaseDirectories> {
+    let user = std::env::var("SUDO_USER").ok()?;
+    if !opus_keys::sys::is_root() {
+        return None;
+    }
+
+    let entry = Command::new("getent")
+        .args(["passwd", "--", &user])
+        .output()
+        .ok()?
+        .stdout;
+    let home = PathBuf::from(String::from_utf8(entry).ok()?.split(':').nth(5)?);
+    home.is_absolute().then(|| BaseDirectories {
+        data_home: Some(home.join(".local/share")),
+        config_home: Some(home.join(".config")),
+        home: Some(home),
+        ..BaseDirectories::default()
+    })
 }
 
 #[cfg(test)]

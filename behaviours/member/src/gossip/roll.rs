@@ -17,6 +17,9 @@ use super::{
     wire::{CallId, Roll},
 };
 
+/// Maximum connected peers. Overflow: further ones are ignored.
+pub(super) const PEERS_MAX: usize = 16_384;
+
 /// A call is complete after this time, if no node is missing that was present before.
 const WAIT_USUAL: Duration = Duration::from_secs(1);
 /// Otherwise it waits for lost packets too.
@@ -61,7 +64,7 @@ impl RollCall {
     /// Returns whether `node` is new.
     pub(super) fn add(&mut self, node: NodeId) -> bool {
         // Without calls, the set would grow with every peer.
-        self.present.len() < super::PEERS_MAX && self.present.insert(node)
+        self.present.len() < PEERS_MAX && self.present.insert(node)
     }
 
     pub(super) fn expect(&mut self, node: NodeId) {

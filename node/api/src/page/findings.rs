@@ -31,7 +31,7 @@ pub(super) fn section(status: &Status) -> Markup {
             ul { @for check in &passed { li { (title(&check.name)) } } }
         }
     };
-    super::folded_section("health", "Health", &content, !failed.is_empty())
+    folded_section("health", "Health", &content, !failed.is_empty())
 }
 
 fn finding(check: &Check) -> Markup {
@@ -148,6 +148,17 @@ fn is_address(word: &str) -> bool {
         is_host && port.parse::<u16>().is_ok()
     });
     is_multiaddress || has_ipv4 || has_ipv6 || has_port
+}
+
+pub(super) fn folded_section(id: &str, title: &str, content: &Markup, is_open: bool) -> Markup {
+    html! {
+        section .folded aria-labelledby=(id) {
+            details open[is_open] {
+                summary { h2 id=(id) tabindex="-1" { (title) } }
+                (content)
+            }
+        }
+    }
 }
 
 #[cfg(test)]

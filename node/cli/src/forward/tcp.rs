@@ -32,7 +32,7 @@ impl Drop for SharedListener {
 }
 
 /// Serves the clients of `listener`. While the node restarts, they wait in the backlog.
-pub(super) async fn serve(listener: SharedListener, opener: Arc<Opener>, target: TunnelOpen) {
+pub(super) async fn serve(listener: SharedListener, opener: Arc<Opener>, target: TunnelOpen) -> ! {
     let reporter = &opener.reporter;
     loop {
         match opener.node.forward_listener(&target, &listener.0).await {

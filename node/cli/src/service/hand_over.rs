@@ -1,20 +1,17 @@
 //! Moves a node that a user has started by hand into the system service.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    process::Command,
-};
+use std::{fs, path::Path};
 
 use opus_config::{BaseDirectories, Config, Sources};
-use opus_daemon::backup::{RestoreMode, VerifiedBackup, copy_stores, free_path, pack};
+use opus_daemon::backup::{NodePlaces, RestoreMode, VerifiedBackup, copy_stores, free_path, pack};
 
-use super::{Installer, sources_of, system_sources};
+use super::{sources_of, system_sources};
 use crate::{
-    backup::{has_identity, header_of, view_of},
     exit::Failure,
-    join, leave,
+    join,
     output::note,
+    places::{STATE_DIR, has_identity, header_of, view_of},
+    sources::sudo_user_directories,
 };
 
 const MOVED: &str = ".moved-to-service";
@@ -25,7 +22,7 @@ const MOVING: &str = ".moving";
 /// The settings of the node of root or of the caller of `sudo`, unless the service has its own.
 pub(super) fn find() -> Option<Sources> {
     let is_vacant = !has_identity(&view_of(&system_sources()));
-    let moving = opus_text::file::read_document(&Path::new(super::STATE_DIR).join(MOVING)).ok();
+    let moving = opus_text::file::read_document(&Path::new(STATE_DIR).join(MOVING)).ok();
 
     let users = sudo_user_directories()
         .into_iter()
@@ -40,17 +37,22 @@ pub(super) fn find() -> Option<Sources> {
 }
 
 /// Stops the node of `sources`, copies it to the service, and keeps the original from starting.
+/// The service has its settings in `config_dir`, and its `places` in a network; `take_over` gives
+/// the copy to its user.
 ///
 /// Errors: among others, its settings are invalid. It then keeps running.
-pub(super) fn run(installer: &Installer, sources: &Sources) -> Result<(), Failure> {
+pub(super) fn run(
+    sources: &Sources,
+    config_dir: &Path,
+    places: impl FnOnce(&str) -> Result<NodePlaces, Failure>,
+    take_over: impl FnOnce(&NodePlaces) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     // The service gets these settings, and would not start with invalid ones.
     Config::load(sources)?;
 
     let mut header = header_of(&view_of(sources), &sources.directories)?;
-    header
-        .external
-        .retain(|file| !file.starts_with(&installer.config_dir));
-    let (old, new) = (&header.places, installer.places(&header.network)?);
+    header.external.retain(|file| !file.starts_with(config_dir));
+    let (old, new) = (&header.places, places(&header.network)?);
     join::stop_node(&old.data_dir)?;
 
     let dir = &new.data_dir;
@@ -67,7 +69,7 @@ pub(super) fn run(installer: &Installer, sources: &Sources) -> Result<(), Failur
     if let Some(path) = copy_stores(&old.data_dir, dir).map_err(Failure::of_backup)? {
         note(&format!("what was there before is now {}", path.display()));
     }
-    installer.take_over(&new)?;
+    take_over(&new)?;
 
     // Two nodes must not run with one identity.
     let mut aside = free_path(&old.data_dir, MOVED);
@@ -79,7 +81,7 @@ pub(super) fn run(installer: &Installer, sources: &Sources) -> Result<(), Failur
         aside.clone_from(&old.data_dir);
     }
     if old.config_dir != new.config_dir {
-        leave::set_aside(&old.config_dir, MOVED)?;
+        join::set_aside(&old.config_dir, MOVED)?;
     }
     fs::remove_file(&marker).map_err(Failure::cannot("remove", &marker))?;
 
@@ -90,25 +92,4 @@ pub(super) fn run(installer: &Installer, sources: &Sources) -> Result<(), Failur
         aside.display()
     ));
     Ok(())
-}
-
-/// The default directories of the user who has called `sudo`.
-pub(crate) fn sudo_user_directories() -> Option<BaseDirectories> {
-    let user = std::env::var("SUDO_USER").ok()?;
-    if !opus_keys::sys::is_root() {
-        return None;
-    }
-
-    let entry = Command::new("getent")
-        .args(["passwd", "--", &user])
-        .output()
-        .ok()?
-        .stdout;
-    let home = PathBuf::from(String::from_utf8(entry).ok()?.split(':').nth(5)?);
-    home.is_absolute().then(|| BaseDirectories {
-        data_home: Some(home.join(".local/share")),
-        config_home: Some(home.join(".config")),
-        home: Some(home),
-        ..BaseDirectories::default()
-    })
 }

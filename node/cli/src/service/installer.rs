@@ -17,11 +17,11 @@ use super::{
     checked_config, config, config_dir, directories, hand_over, manager::Manager, sources_of, unit,
 };
 use crate::{
-    backup::places_for,
     executor::blocking,
     exit::{Exit, Failure},
     join, network_key,
     output::print_error,
+    places::{STATE_DIR, places_for},
 };
 
 /// Checks of the new node, half a second apart, until it has a peer.
@@ -81,7 +81,7 @@ impl Installer {
         Ok(NodePlaces {
             config_dir: self.config_dir.clone(),
             key_dir: key_dir.unwrap_or_else(|| self.config_dir.clone()),
-            data_dir: super::STATE_DIR.into(),
+            data_dir: STATE_DIR.into(),
             home: None,
         })
     }
@@ -89,9 +89,12 @@ impl Installer {
     /// Stops a node that was started by hand, so that the service continues with its identity.
     pub(crate) fn adopt_node(&self) -> Result<(), Failure> {
         match self.scope {
-            Scope::System => {
-                hand_over::find().map_or(Ok(()), |sources| hand_over::run(self, &sources))
-            }
+            Scope::System => hand_over::find().map_or(Ok(()), |sources| {
+                let places = |network: &str| self.places(network);
+                hand_over::run(&sources, &self.config_dir, places, |new| {
+                    self.take_over(new)
+                })
+            }),
             // A user's service has the same directories.
             Scope::User => {
                 let config = config(directories(self.scope), None, &self.config_dir);

@@ -6,11 +6,16 @@ use clap::{Args, Subcommand};
 use opus_apps::{STATE_BYTES_MAX, pasted};
 use opus_config::units;
 
-use super::plan::Staleness;
-
 const DAY_MS: u64 = 86_400_000;
 /// A longer bound would mean `any`.
 const STALENESS_MS_MAX: u64 = 365 * DAY_MS;
+
+/// The value of `--staleness`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Staleness {
+    Ms(u64),
+    Any,
+}
 
 /// Options of `state`.
 #[derive(Args, Debug)]

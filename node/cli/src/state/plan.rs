@@ -5,15 +5,8 @@
 
 use opus_apps::{PeerName, STATE_BYTES_DEFAULT, STATE_HOSTS_MAX, StateTable};
 
-use super::args::StoreOptions;
+use super::args::{Staleness, StoreOptions};
 use crate::exit::Failure;
-
-/// The value of `--staleness`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Staleness {
-    Ms(u64),
-    Any,
-}
 
 /// What a command line says about a store. What it omits stays as it is.
 #[derive(Clone, Debug, Default)]

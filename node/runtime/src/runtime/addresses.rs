@@ -13,7 +13,7 @@ use libp2p::{
 use opus_core::{HomeRouter, NodeId, Rng, Time};
 use opus_dicast::Command;
 use opus_transport::net::{
-    addr::{self, Policy, Reach, Stack, ip_of, is_global, is_relayed, own_subnets, reach_of},
+    addr::{self, Policy, Reach, ip_of, is_global, is_relayed, own_subnets, reach_of},
     datagrams::Datagrams,
 };
 
@@ -29,6 +29,7 @@ mod detours;
 mod mappings;
 mod reachability;
 mod stacks;
+mod swarm;
 mod testers;
 mod topology;
 
@@ -287,7 +288,7 @@ impl Addresses {
             return;
         }
         let wanted = self.public_addresses(ctx);
-        if set_external_addresses(ctx, &wanted) {
+        if swarm::set_external_addresses(ctx, &wanted) {
             self.update_server_roles(ctx);
             self.refresh_hint(ctx);
         }
@@ -440,27 +441,6 @@ fn refresh_policy(ctx: &mut RuntimeCtx) {
     };
     ctx.guard.set_policy(policy.clone());
     ctx.book_mut().set_policy(policy);
-}
-
-/// Replaces the confirmed addresses other than circuits. Returns whether they have changed.
-fn set_external_addresses(ctx: &mut RuntimeCtx, wanted: &BTreeSet<Multiaddr>) -> bool {
-    let direct = ctx.swarm.external_addresses().filter(|at| !is_relayed(at));
-    let before: BTreeSet<Multiaddr> = direct.cloned().collect();
-    for address in before.difference(wanted) {
-        ctx.swarm.remove_external_address(address);
-    }
-    for address in wanted.difference(&before) {
-        ctx.swarm.add_external_address(address.clone());
-    }
-    *wanted != before
-}
-
-/// Whether this node listens on an address of the family that may lead to the internet.
-fn has_family(ctx: &RuntimeCtx, is_v6: bool) -> bool {
-    ctx.swarm.listeners().any(|at| {
-        let is_routed = is_global(at) || (!is_v6 && reach_of(at) == Some(Reach::Private));
-        is_routed && Stack::of(at).is_some_and(|it| it.is_v6 == is_v6)
-    })
 }
 
 fn is_undiallable(address: &Multiaddr) -> bool {

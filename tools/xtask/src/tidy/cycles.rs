@@ -92,7 +92,8 @@ impl<'a> Modules<'a> {
             starts.next().is_some_and(|line| line.starts_with("pub"))
         };
         let uses = module.paths.iter().filter(|path| {
-            let is_qualified = path.parts.len() > 1 && path.parts[0] == "crate";
+            let is_qualified =
+                path.parts.len() > 1 && ["crate", "super"].contains(&&*path.parts[0]);
             if path.imported {
                 !is_reexport(path)
             } else {
@@ -154,6 +155,7 @@ mod tests {
             "use super::Machine;",
             "use crate::Machine;",
             "fn f(machine: crate::machine::Machine) {}",
+            "fn f() { super::start(); }",
         ] {
             let both = "behaviours/a/src/machine.rs, behaviours/a/src/machine/part.rs";
             assert_eq!(cycles("use self::part::Part;", part), [both], "{part}");

@@ -234,7 +234,7 @@ fn first_wait(ctx: &RuntimeCtx) -> Duration {
 
 /// The connected circuit relays that have a public address.
 pub(super) fn connected_relays(ctx: &RuntimeCtx) -> Vec<RelayPeer> {
-    let prefers_v6 = !super::has_family(ctx, false);
+    let prefers_v6 = !super::swarm::has_family(ctx, false);
     let book = ctx.book();
     let relays = ctx.nearest_relays().into_iter();
     let relay = |(peer, rtt, dialled): (PeerId, Option<Duration>, Option<Multiaddr>)| {

@@ -55,7 +55,7 @@ impl PortMapper {
         let has_changed = before.external != self.known.external;
         // Without AutoNAT, the router is trusted.
         if has_changed && !ctx.options.autonat_client {
-            super::set_external_addresses(ctx, &self.known.external);
+            super::swarm::set_external_addresses(ctx, &self.known.external);
         }
         has_changed
     }

@@ -203,7 +203,7 @@ fn renew_dialled_hosts(ctx: &RuntimeCtx) {
 /// Dials a connected server over the other address family, so that it can test that one. Returns
 /// whether a dial began.
 fn connect(ctx: &mut RuntimeCtx, is_v6: bool, rng: &mut Rng) -> bool {
-    if !super::has_family(ctx, is_v6) {
+    if !super::swarm::has_family(ctx, is_v6) {
         return false;
     }
     let servers = ctx.peers.iter().filter(|(_, it)| it.is_autonat_server);
