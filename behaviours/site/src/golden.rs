@@ -174,6 +174,26 @@ fn directory_messages() -> Vec<Message> {
     ]
 }
 
+fn welcome(former: Option<FormerSource>) -> Welcome {
+    Welcome {
+        overlay: OVERLAY,
+        generation: 2,
+        epoch: 9,
+        key: KEY.into(),
+        members: vec![contact()],
+        rate: Some(Rate {
+            bytes_per_s: 3,
+            measured: true,
+        }),
+        accepted: vec![4],
+        former,
+        proxied: Some(ProxiedWelcome {
+            member: NODE,
+            may_connect: true,
+        }),
+    }
+}
+
 fn join_messages() -> Vec<Message> {
     let former = Some(FormerSource {
         source: NODE,
@@ -206,23 +226,6 @@ fn join_messages() -> Vec<Message> {
         permit: None,
         ..join.clone()
     };
-    let welcome = Welcome {
-        overlay: OVERLAY,
-        generation: 2,
-        epoch: 9,
-        key: KEY.into(),
-        members: vec![contact()],
-        rate: Some(Rate {
-            bytes_per_s: 3,
-            measured: true,
-        }),
-        accepted: vec![4],
-        former,
-        proxied: Some(ProxiedWelcome {
-            member: NODE,
-            may_connect: true,
-        }),
-    };
 
     vec![
         Message::Ask {
@@ -240,7 +243,7 @@ fn join_messages() -> Vec<Message> {
         Message::Join(join),
         Message::JoinVia(bare.clone()),
         Message::JoinFor(bare),
-        Message::Welcome(welcome),
+        Message::Welcome(welcome(former)),
         Message::Refuse {
             overlay: OVERLAY,
             why: JoinRefusal::Full,

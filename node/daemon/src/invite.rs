@@ -187,6 +187,7 @@ impl fmt::Debug for Access {
 
 /// The files of the current invitation, for the case that the next one is refused.
 #[derive(PartialEq, Eq)]
+#[expect(missing_debug_implementations, reason = "holds secret keys")]
 pub struct Backup([(&'static str, Option<String>); 3]);
 
 impl Backup {

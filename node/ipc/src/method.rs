@@ -1,9 +1,12 @@
 //! The table of methods and the roles that may call them.
 
 use crate::body::Body;
-#[expect(
-    clippy::wildcard_imports,
-    reason = "the method table names most of them"
+#[cfg_attr(
+    not(test),
+    expect(
+        clippy::wildcard_imports,
+        reason = "the method table names most of them"
+    )
 )]
 use crate::message::*;
 

@@ -36,9 +36,14 @@ struct Pair {
 
 impl Pair {
     async fn new() -> Self {
-        let bench = Bench::new();
-        let front = bench.local("a", "--set gateway=web=127.0.0.1:0").await;
-        let back = bench.join("b", &front, "").await;
+        Self::on(Bench::new(), "").await
+    }
+
+    async fn on(bench: Bench, flags: &str) -> Self {
+        let front = bench
+            .local("a", &format!("--set gateway=web=127.0.0.1:0 {flags}"))
+            .await;
+        let back = bench.join("b", &front, flags).await;
         bench.deploy("a", "web", "service", "").await;
         Self {
             gate: logged_address(&front, "clients of web").await,
@@ -172,10 +177,7 @@ async fn only_the_settings_limit_clients() {
     let bench = Bench::new();
     let limit = format!("limits.clients = {CLIENTS}");
     fs::write(bench.path("limits.toml"), &limit).unwrap();
-    let create = |bench: &Bench, name: &str, line: &str| {
-        bench.unstarted(name, &format!("{line} --config limits.toml"))
-    };
-    let pair = Pair::by(bench, create).await;
+    let pair = Pair::on(bench, "--config limits.toml").await;
     let server = Server::new(1);
     let _attached = replica(&pair.back, "web", server.port).await;
     let clients = (0..CLIENTS).map(|_| pair.greeted());

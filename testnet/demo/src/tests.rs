@@ -15,7 +15,7 @@ async fn fails_if_a_receiver_cannot_join() {
     let network = network();
     network.lab.wires().network().partition(&[3]).unwrap();
 
-    let error = failure(network).await;
+    let error = Box::pin(failure(network)).await;
     let expected = "the network failed with seed 7: still waiting for all receivers to join";
     assert!(error.starts_with(expected), "{error}");
 }
@@ -30,7 +30,7 @@ async fn fails_if_the_tree_is_not_repaired() {
         wires.network().partition(&[SURVIVOR]).unwrap();
     });
 
-    let error = failure(network).await;
+    let error = Box::pin(failure(network)).await;
     let expected = "the ticker's repaired tree: 6 members did not converge";
     assert!(error.contains(expected), "{error}");
 }
@@ -56,7 +56,7 @@ async fn fails_if_the_website_stops_serving() {
         }
     });
 
-    let error = failure(network).await;
+    let error = Box::pin(failure(network)).await;
     assert!(error.contains("the website answered only"), "{error}");
 }
 

@@ -27,7 +27,7 @@ use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand, ValueEnum};
 
 use self::{
-    job::{Job, JobResult},
+    job::{JobResult, QueuedJob},
     needs::Probes,
     program::{Build, TestProgram},
     queue::Class,
@@ -78,7 +78,7 @@ enum TierPart {
 /// The selected tests of one tier.
 #[derive(Debug, Default)]
 struct TierTests {
-    jobs: Vec<Job>,
+    jobs: Vec<QueuedJob>,
     /// Each name is followed by the needs that the machine lacks.
     not_run: Vec<String>,
 }

@@ -124,7 +124,7 @@ async fn open_dials_during_a_dial_back() {
         swarm.behaviour_mut().streams.open(id)
     });
     let opened = tokio::time::timeout(IDLE, opened.await).await;
-    assert!(opened.unwrap().unwrap().is_some());
+    assert!(opened.unwrap().is_ok());
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,9 +4,12 @@ use bytes::Bytes;
 use opus_core::Malformed;
 
 use super::{Reply, Sink, TunnelReply, ticket::Ticket};
-#[expect(
-    clippy::wildcard_imports,
-    reason = "the method table names most of them"
+#[cfg_attr(
+    not(test),
+    expect(
+        clippy::wildcard_imports,
+        reason = "the method table names most of them"
+    )
 )]
 use crate::message::*;
 use crate::{

@@ -216,12 +216,12 @@ impl Outputs {
         let ready = self.event("forward", &mut forward, "ready").await;
         let at: SocketAddr = ready["listen"][0].as_str().unwrap().parse().unwrap();
 
-        let (_client, served) = connect(at, &server).await;
+        let (_client, accepted) = connect(at, &server).await;
         self.event("forward", &mut forward, "path").await;
-        SockRef::from(&served)
+        SockRef::from(&accepted)
             .set_linger(Some(Duration::ZERO))
             .unwrap();
-        drop(served);
+        drop(accepted);
         self.event("forward", &mut forward, "cut").await;
 
         drop(server);
@@ -295,9 +295,9 @@ impl Outputs {
 async fn connect(at: SocketAddr, server: &TcpListener) -> (TcpStream, TcpStream) {
     let mut client = TcpStream::connect(at).await.unwrap();
     client.write_u8(1).await.unwrap();
-    let (mut served, _) = ends("a client", server.accept()).await.unwrap();
-    ends("its byte", served.read_u8()).await.unwrap();
-    (client, served)
+    let (mut accepted, _) = ends("a client", server.accept()).await.unwrap();
+    ends("its byte", accepted.read_u8()).await.unwrap();
+    (client, accepted)
 }
 
 /// The metric that a line declares or samples, and `NAME{LABEL}` for each label.

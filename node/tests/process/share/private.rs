@@ -53,7 +53,7 @@ async fn turning_private_cuts_and_refuses_tunnels() {
     let (server, share) = server().await;
     let _public = Running::ready(&bench, "a", &format!("{share} --url http://db.test")).await;
     let at = gate(&b).await;
-    let (_client, served) = connect(at, &server).await.unwrap();
+    let (_client, accepted) = connect(at, &server).await.unwrap();
     let published = async || {
         let routes = bench.text("--socket b/s resolve db").await;
         ["127.0.0.1", "db.test"].map(|it| routes.contains(it))
@@ -61,7 +61,7 @@ async fn turning_private_cuts_and_refuses_tunnels() {
     assert_eq!(published().await, [true; 2]);
 
     drop(Running::ready(&bench, "a", &format!("{share} --private")).await);
-    assert_reset(served).await;
+    assert_reset(accepted).await;
     assert!(connect(at, &server).await.is_none());
     until("no address", async || published().await == [false; 2]).await;
     bench.fails("--socket b/s forward db 0", 4, "permit").await;

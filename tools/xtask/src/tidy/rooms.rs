@@ -117,7 +117,7 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-store", "node/store", Kind::Plain, "apps core features ipc"),
     room("opus-apphost", "node/apphost", Kind::Plain,
         "apps content core features fetch ipc keys places web text"),
-    room("opus-web", "node/web", Kind::Plain, "content fetch http ipc places"),
+    room("opus-web", "node/web", Kind::Plain, "content fetch http ipc places text"),
     room("opus-config", "node/config", Kind::Network, "apps core ipc keys overlay site swarm text"),
     room("opus-transport", "node/transport", Kind::Network,
         "config congestion core dicast fetch ipc market member model overlay probe relay site \

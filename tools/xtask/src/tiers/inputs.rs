@@ -51,7 +51,7 @@ const IRRELEVANT_VARIABLES: [&str; 3] = ["OPUS_DATA", "CARGO_TARGET_DIR", "OPUS_
 
 /// The inputs outside the workspace.
 #[derive(Debug)]
-pub(super) struct Host {
+pub(super) struct HostFacts {
     /// Versions of the compiler and of the C library, whose mathematics the simulator may call.
     versions: Vec<u8>,
     variables: BTreeMap<OsString, OsString>,
@@ -72,7 +72,7 @@ struct Hasher {
     state: Sha256,
 }
 
-impl Host {
+impl HostFacts {
     pub(super) fn current(root: &Path) -> Result<Self> {
         let mut shell = Command::new("sh");
         shell.args(["-c", "getconf GNU_LIBC_VERSION; ${RUSTC:-rustc} -vV"]);
@@ -90,7 +90,7 @@ impl Host {
 
 impl Inputs {
     /// Reads the shared inputs. Errors: a file is unreadable, or the driver has no module `run`.
-    pub(super) fn read(root: &Path, host: &Host) -> Result<Self> {
+    pub(super) fn read(root: &Path, host: &HostFacts) -> Result<Self> {
         let mut hasher = Hasher {
             root: root.to_owned(),
             state: Sha256::new(),

@@ -22,7 +22,7 @@ const MEASURED: &str = r#""$@" >"$0/output" 2>&1; code=$?; times >"$0/times"; ex
 const TIMED_OUT: i32 = 124;
 
 #[derive(Debug)]
-pub(super) struct Job {
+pub(super) struct QueuedJob {
     /// `PROGRAM/TEST` or `scenario/NAME`.
     pub(super) name: String,
     pub(super) class: Class,
@@ -44,7 +44,7 @@ pub(super) struct JobResult {
     pub(super) cpu: Duration,
 }
 
-impl Job {
+impl QueuedJob {
     /// Runs the job, behind the command `prefix`. A `limit` of zero means none.
     pub(super) fn run(&self, prefix: &[&str], limit: Duration) -> Result<JobResult> {
         let folder = tempfile::tempdir()?;
@@ -101,8 +101,8 @@ pub(super) mod tests {
     use super::*;
 
     /// A job that runs `script`, and must print `done`.
-    pub(in crate::tiers) fn shell(name: &str, script: &str) -> Job {
-        Job {
+    pub(in crate::tiers) fn shell(name: &str, script: &str) -> QueuedJob {
+        QueuedJob {
             name: name.to_owned(),
             class: Class::Working,
             line: ["sh", "-c", script].map(OsString::from).into(),

@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use cargo_metadata::{Artifact, Message, Metadata};
 
-use super::{job::Job, queue::Class, reason::IgnoreReason};
+use super::{job::QueuedJob, queue::Class, reason::IgnoreReason};
 use crate::{steps::cargo, workspace};
 
 /// The programs of one build.
@@ -152,7 +152,7 @@ impl TestProgram {
     }
 
     /// A job that runs exactly this test.
-    pub(super) fn job(&self, test: &str, class: Class) -> Job {
+    pub(super) fn job(&self, test: &str, class: Class) -> QueuedJob {
         let mut variables = self.variables.clone();
         variables.extend(data_variable());
         // The default of `.cargo/config.toml`, which only cargo reads.
@@ -162,7 +162,7 @@ impl TestProgram {
 
         let mut line = vec![self.path.clone().into()];
         line.extend(["--exact", "--include-ignored", "--color=never", test].map(OsString::from));
-        Job {
+        QueuedJob {
             name: format!("{}/{test}", self.name),
             class,
             line,

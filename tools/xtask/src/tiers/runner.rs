@@ -5,7 +5,7 @@ use std::{cmp::Reverse, io::Write, sync::mpsc, thread, time::Duration};
 use anyhow::Result;
 
 use super::{
-    job::{Job, JobResult},
+    job::{JobResult, QueuedJob},
     queue::{self, Class},
 };
 
@@ -27,7 +27,7 @@ impl Runner {
     /// Runs all jobs, class by class and otherwise in the given order. Prints each as it ends.
     pub(super) fn run(
         &self,
-        mut pending: Vec<Job>,
+        mut pending: Vec<QueuedJob>,
         out: &mut impl Write,
     ) -> Result<Vec<JobResult>> {
         pending.sort_by_key(|job| job.class);
@@ -57,7 +57,7 @@ impl Runner {
         })
     }
 
-    fn run_job(&self, job: &Job) -> Result<JobResult> {
+    fn run_job(&self, job: &QueuedJob) -> Result<JobResult> {
         if job.class == Class::Background {
             job.run(self.yielding, self.background_limit)
         } else {

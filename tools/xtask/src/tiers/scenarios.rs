@@ -10,8 +10,8 @@ use std::{
 use anyhow::Result;
 
 use super::{
-    inputs::{Host, Inputs, SCENARIOS},
-    job::{Job, JobResult},
+    inputs::{HostFacts, Inputs, SCENARIOS},
+    job::{JobResult, QueuedJob},
     long::toml_names,
     marks::Marks,
     program::data_variable,
@@ -43,10 +43,10 @@ pub(super) fn job_name(name: &str) -> String {
     format!("scenario/{name}")
 }
 
-pub(super) fn job(root: &Path, driver: &Path, name: &str) -> Job {
+pub(super) fn job(root: &Path, driver: &Path, name: &str) -> QueuedJob {
     let mut line = vec![OsString::from(driver)];
     line.extend(arguments(name).map(OsString::from));
-    Job {
+    QueuedJob {
         name: job_name(name),
         class: Class::Background,
         line,
@@ -115,7 +115,7 @@ fn hashes<'a>(
     root: &Path,
     names: impl Iterator<Item = &'a String>,
 ) -> Result<BTreeMap<String, String>> {
-    let inputs = Inputs::read(root, &Host::current(root)?)?;
+    let inputs = Inputs::read(root, &HostFacts::current(root)?)?;
     let mut hashes = BTreeMap::new();
     for name in names {
         if let Some(hash) = inputs.hash(name, &arguments(name))? {

@@ -13,14 +13,14 @@ const RUN: &str = "use opus_lab::{TreeReport, TreeView};\nuse opus_sim::Scenario
 
 struct Workspace {
     folder: TempDir,
-    host: Host,
+    host: HostFacts,
     arguments: Vec<String>,
 }
 
 impl Workspace {
     fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let host = Host {
+        let host = HostFacts {
             versions: b"rustc 1".to_vec(),
             variables: BTreeMap::new(),
             data: folder.path().join("data"),
