@@ -24,7 +24,7 @@ use super::{
     args::Global,
     connect::{connect, view_of},
     exit::{Exit, Failure},
-    output::{Output, columns, warn},
+    output::{Output, columns, note, warn},
     state::warn_of_ban,
 };
 
@@ -223,12 +223,13 @@ async fn warn_of_system(client: &Client) -> Result<(), Failure> {
         tokio::time::sleep(PROBE_INTERVAL).await;
     }
 
-    checks.retain(|check| !check.ok && ["sandbox", "service"].contains(&&*check.name));
-    for (cause, fix) in checks
-        .into_iter()
-        .filter_map(|check| check.cause.zip(check.fix))
-    {
-        warn(&format!("{cause}; {fix}"));
+    checks.retain(|check| ["sandbox", "service"].contains(&&*check.name));
+    for check in checks {
+        // A check that passes has a cause if the node hosts sites, but no components.
+        let print = if check.ok { note } else { warn };
+        if let Some((cause, fix)) = check.cause.zip(check.fix) {
+            print(&format!("{cause}; {fix}"));
+        }
     }
     Ok(())
 }

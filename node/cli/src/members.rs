@@ -272,12 +272,6 @@ async fn confirm(
     amend.confirm = chosen.iter().map(|machine| machine.peer.clone()).collect();
     client.amend_network(&amend).await?;
 
-    for machine in chosen.iter().filter(|machine| machine.older) {
-        warn(&format!(
-            "{} runs an older version; upgrade it before you expel its inviter",
-            mention(machine)
-        ));
-    }
     output.done(&json!({"confirmed": amend.confirm}), |to| {
         writeln!(to, "confirmed {}", count(chosen.len() as u64, "member"))
     })

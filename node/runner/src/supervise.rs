@@ -32,7 +32,8 @@ use super::{
 
 /// File name of the program that runs WebAssembly.
 const HOST: &str = "opus-apphost";
-const HOST_FIX: &str = "install opus-apphost next to opus-node, or set apps.host to its path";
+const HOST_FIX: &str = "install opus-apphost next to opus-node: in a clone of Opus, run `cargo \
+    install --locked --git \"file://$PWD\" opus-apphost`; or set apps.host to its path";
 
 /// Interval between two checks. Specs can change without a lease event.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -10,10 +10,12 @@ use super::{
     clients::shell::{HAS_NODE_JS, HAS_PYTHON, require, run},
 };
 
-/// The README's lines that build or install. The scripts in `tools/xtask/dist` run the first two.
-const BUILD_LINES: [&str; 4] = [
+/// The README's lines that build or install. The scripts in `tools/xtask/dist` run the builds.
+const BUILD_LINES: [&str; 6] = [
     "sudo install ~/.cargo/bin/opus-* /usr/local/bin",
-    "cargo install --locked --git \"file://$PWD\" opus-node opus-apphost opus-live",
+    "cargo install --locked --git \"file://$PWD\" opus-node",
+    "cargo install --locked --git \"file://$PWD\" opus-apphost",
+    "cargo install --locked --git \"file://$PWD\" opus-live",
     "cargo run --profile demo --bin opus-demo",
     "cargo test",
 ];

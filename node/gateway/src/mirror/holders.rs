@@ -1,5 +1,4 @@
-//! A mirror's requests to the holders of its site. They pass through tunnels, which check permits
-//! and which released holders serve too.
+//! A mirror's requests to the holders of its site. They pass through tunnels, which check permits.
 
 use std::{
     collections::BTreeMap,

@@ -85,3 +85,19 @@ async fn site_needs_neither_a_process_nor_a_slot() {
     let checks = format!("{:?}", node.doctor().await);
     assert_has(&checks, "install opus-apphost");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn missing_host_of_components_names_its_installation() {
+    const COMMAND: &str = r#"cargo install --locked --git "file://$PWD" opus-apphost"#;
+    let bench = Bench::new();
+    let _node = bench.local("a", "--set apps.host=/none").await;
+    let limited = bench.run("--socket a/s limit --hosting all").await;
+    assert!(limited.status.success());
+    assert_has(&String::from_utf8_lossy(&limited.stderr), COMMAND);
+
+    let component = wat::parse_str(include_str!("../../../apphost/tests/guest.wat")).unwrap();
+    std::fs::write(bench.path("app.wasm"), component).unwrap();
+    bench
+        .fails("--socket a/s deploy app.wasm --name app", 1, COMMAND)
+        .await;
+}
