@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{
     args::{Global, NodeArgs},
-    connect::{connect, names_node},
+    connect::{connect_any_version, names_node},
     executor::blocking,
     exit::{Exit, Failure},
     output::{Output, note, warn},
@@ -154,7 +154,8 @@ pub(super) fn restore(
 /// The settings of the running node, or else of the next start.
 pub(super) fn settings_of_node(global: &Global) -> Result<ConfigView, Failure> {
     let running = blocking(async {
-        let client = connect(global).await?;
+        // An operator wants a backup before restarting the node of an upgrade.
+        let client = connect_any_version(global).await?;
         let settings = client.call(&NodeConfig {}).await?;
         if settings.text(keys::NETWORK_KEY.name).is_some() {
             // An empty update stores all that the node has learnt.
@@ -171,10 +172,12 @@ pub(super) fn settings_of_node(global: &Global) -> Result<ConfigView, Failure> {
         running => return running,
     }
 
-    let own = view_of(&sources(global, &NodeArgs::default(), Values::new())?);
-    let service = view_of(&service::system_sources());
-    let is_service = !names_node(global) && !has_identity(&own) && has_identity(&service);
-    Ok(if is_service { service } else { own })
+    let own = view_of(&sources(global, &NodeArgs::default(), Values::new())?)?;
+    if names_node(global) || has_identity(&own) {
+        return Ok(own);
+    }
+    let service = view_of(&service::system_sources())?;
+    Ok(if has_identity(&service) { service } else { own })
 }
 
 impl Failure {

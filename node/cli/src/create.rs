@@ -93,7 +93,7 @@ pub(super) fn create(global: &Global, args: &CreateArgs) -> Result<Exit, Failure
 
 /// The service starts with `run`, and gets its permit through the socket.
 fn create_service(installer: &Installer, args: &CreateArgs) -> Result<Exit, Failure> {
-    let founding = found(&args.key.path()?, &installer.sources())?;
+    let founding = found(&args.key.path()?, &installer.sources()?)?;
     installer.adopt_node()?;
     let config = installer.write(founding.settings.as_ref())?.config;
     if let Some(address) = &args.address {

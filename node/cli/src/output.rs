@@ -174,7 +174,6 @@ pub(super) fn note(text: &str) {
     write_stderr(Level::INFO, text, &json!({"message": text}));
 }
 
-/// The text that `write` produces.
 /// Asks for confirmation. The default is no.
 pub(super) fn ask(question: &str) -> bool {
     let mut answer = String::new();
@@ -183,6 +182,7 @@ pub(super) fn ask(question: &str) -> bool {
         && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
 }
 
+/// The text that `write` produces.
 #[cfg(test)]
 pub(super) fn rendered(write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> String {
     let mut text = Vec::new();

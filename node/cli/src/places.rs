@@ -1,9 +1,12 @@
 //! Where a node has its files, for the commands that save or move them.
 
-use std::path::{Path, PathBuf};
+use std::{
+    io::ErrorKind,
+    path::{Path, PathBuf},
+};
 
 use opus_config::{
-    BaseDirectories, JOINED_FILE, Sources,
+    BaseDirectories, ConfigError, JOINED_FILE, Sources,
     identity::{self, Identity},
     keys, owner,
     wall_clock::since_1970,
@@ -67,12 +70,23 @@ pub(super) fn header_of(
 }
 
 /// The settings of `sources`, as a running node would report them.
-pub(super) fn view_of(sources: &Sources) -> ConfigView {
-    let working_dir = std::env::current_dir().unwrap_or_default();
-    ConfigView {
-        settings: opus_config::load_leniently(sources).0.settings(),
-        working_dir: working_dir.display().to_string(),
+///
+/// Errors: a file is not TOML, so the view could name the wrong directory, or lack a key file.
+pub(super) fn view_of(sources: &Sources) -> Result<ConfigView, Failure> {
+    let (merged, errors) = opus_config::load_leniently(sources);
+    let is_misread = |error: &ConfigError| {
+        matches!(error, ConfigError::Toml { .. })
+            || matches!(error, ConfigError::Read { error, .. } if error.kind() == ErrorKind::InvalidData)
+    };
+    if let Some(error) = errors.into_iter().find(is_misread) {
+        return Err(error.into());
     }
+
+    let working_dir = std::env::current_dir().unwrap_or_default();
+    Ok(ConfigView {
+        settings: merged.settings(),
+        working_dir: working_dir.display().to_string(),
+    })
 }
 
 pub(super) fn has_identity(settings: &ConfigView) -> bool {

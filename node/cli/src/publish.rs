@@ -47,7 +47,7 @@ use super::{
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// After a restart of the node, how long to wait for `--sinks` again before sending without them.
-/// A node of the first release may need 10 s to return, and does not fetch earlier frames.
+/// Their nodes need some seconds to find the new root, and a timed stream repeats no frames.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Options of `publish`.

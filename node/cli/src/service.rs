@@ -122,7 +122,7 @@ pub(super) fn uninstall_if_node(data_dir: &Path, pid: Option<u32>) -> Result<(),
 
     let is_system = is_system_node(data_dir);
     let manager = Manager::find(scope(!is_system))?;
-    let of_user = view_of(&sources_of(directories(Scope::User)));
+    let of_user = view_of(&sources_of(directories(Scope::User)))?;
     let is_stopped_service = manager.has_unit()
         && of_user.path(opus_config::keys::DATA_DIR.name).as_deref() == Some(data_dir);
     if is_system || is_stopped_service || pid.is_some_and(|pid| manager.runs(pid)) {

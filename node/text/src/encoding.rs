@@ -2,7 +2,7 @@
 
 use std::{error::Error, fmt, io};
 
-use encoding_rs::{DecoderResult, UTF_8, WINDOWS_1252};
+use encoding_rs::{DecoderResult, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
 /// Bytes that are not text. No part of them is returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,10 +38,27 @@ pub fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
     Ok(text)
 }
 
-/// Decodes a file in a deployed site or a backup, which its owner cannot save again. Those may
-/// hold Windows-1252.
+/// Decodes a file in a deployed site or a backup, which its owner cannot save again. Releases up to
+/// 0.4.0 stored UTF-16 without a mark, and Windows-1252, also as single bytes among UTF-8.
 pub fn decode_stored(bytes: &[u8]) -> String {
-    decode(bytes).unwrap_or_else(|_| with_unix_line_ends(WINDOWS_1252.decode(bytes).0.into()))
+    let text = match bytes {
+        [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => UTF_16LE.decode(bytes).0,
+        [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => UTF_16BE.decode(bytes).0,
+        _ => bytes
+            .utf8_chunks()
+            .flat_map(|chunk| {
+                [
+                    chunk.valid().into(),
+                    WINDOWS_1252.decode_without_bom_handling(chunk.invalid()).0,
+                ]
+            })
+            .collect::<String>()
+            .into(),
+    };
+    let text = text
+        .trim_start_matches('\u{feff}')
+        .trim_end_matches('\u{1a}');
+    with_unix_line_ends(text.to_owned())
 }
 
 impl DecodeError {
@@ -106,7 +123,10 @@ mod tests {
     }
 
     #[test]
-    fn stored_file_may_be_windows_1252() {
+    fn stored_file_may_have_any_encoding_of_earlier_releases() {
+        assert_eq!(decode_stored(b"/k\xc3\xb6ln # \xe9"), "/köln # é");
+        assert_eq!(decode_stored(b"a\0\n\0"), "a\n");
+        assert_eq!(decode_stored(b"\0a\0\n"), "a\n");
         assert_eq!(decode_stored(b"K\xf6ln \x80\r\n"), "Köln €\n");
         assert_eq!(decode_stored(TEXT.as_bytes()), TEXT);
     }

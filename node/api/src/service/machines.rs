@@ -74,6 +74,16 @@ pub(super) fn lines(
         };
         records.insert(index, own);
     }
+    // A peer of another wire has shown its certificate, but cannot add itself to the roster.
+    for (node, _) in core.other_wires() {
+        if let Err(index) = records.binary_search_by_key(&node, |record| record.node) {
+            let record = MachineRecord {
+                state: MachineState::Member,
+                ..admission.machine(node)
+            };
+            records.insert(index, record);
+        }
+    }
 
     let page = records
         .into_iter()

@@ -20,20 +20,26 @@ const MOVED: &str = ".moved-to-service";
 const MOVING: &str = ".moving";
 
 /// The settings of the node of root or of the caller of `sudo`, unless the service has its own.
-pub(super) fn find() -> Option<Sources> {
-    let is_vacant = !has_identity(&view_of(&system_sources()));
+pub(super) fn find() -> Result<Option<Sources>, Failure> {
+    let is_vacant = !has_identity(&view_of(&system_sources())?);
     let moving = opus_text::file::read_document(&Path::new(STATE_DIR).join(MOVING)).ok();
+    if !is_vacant && moving.is_none() {
+        return Ok(None);
+    }
 
     let users = sudo_user_directories()
         .into_iter()
         .chain([BaseDirectories::of_process()]);
-    users.map(sources_of).find(|sources| {
-        let view = view_of(sources);
+    for sources in users.map(sources_of) {
+        let view = view_of(&sources)?;
         let is_moving = |peer: &String| {
             header_of(&view, &sources.directories).is_ok_and(|header| header.peer == *peer)
         };
-        (is_vacant && has_identity(&view)) || moving.as_ref().is_some_and(is_moving)
-    })
+        if (is_vacant && has_identity(&view)) || moving.as_ref().is_some_and(is_moving) {
+            return Ok(Some(sources));
+        }
+    }
+    Ok(None)
 }
 
 /// Stops the node of `sources`, copies it to the service, and keeps the original from starting.
@@ -50,7 +56,7 @@ pub(super) fn run(
     // The service gets these settings, and would not start with invalid ones.
     Config::load(sources)?;
 
-    let mut header = header_of(&view_of(sources), &sources.directories)?;
+    let mut header = header_of(&view_of(sources)?, &sources.directories)?;
     header.external.retain(|file| !file.starts_with(config_dir));
     let (old, new) = (&header.places, places(&header.network)?);
     join::stop_node(&old.data_dir)?;

@@ -64,11 +64,12 @@ impl Installer {
     }
 
     /// The settings of the service, or of the node that [`Self::adopt_node`] would move there.
-    pub(crate) fn sources(&self) -> Sources {
-        let adopted = (self.scope == Scope::System)
-            .then(hand_over::find)
-            .flatten();
-        adopted.unwrap_or_else(|| sources_of(directories(self.scope)))
+    pub(crate) fn sources(&self) -> Result<Sources, Failure> {
+        let adopted = match self.scope {
+            Scope::System => hand_over::find()?,
+            Scope::User => None,
+        };
+        Ok(adopted.unwrap_or_else(|| sources_of(directories(self.scope))))
     }
 
     /// The directories of the service in `network`.
@@ -89,7 +90,7 @@ impl Installer {
     /// Stops a node that was started by hand, so that the service continues with its identity.
     pub(crate) fn adopt_node(&self) -> Result<(), Failure> {
         match self.scope {
-            Scope::System => hand_over::find().map_or(Ok(()), |sources| {
+            Scope::System => hand_over::find()?.map_or(Ok(()), |sources| {
                 let places = |network: &str| self.places(network);
                 hand_over::run(&sources, &self.config_dir, places, |new| {
                     self.take_over(new)

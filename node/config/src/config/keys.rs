@@ -202,6 +202,7 @@ pub const OTHER_VARIABLES: &[&str] = &[
     "OPUS_SLOTS",
     "OPUS_STRICT",
     "OPUS_DATA",
+    "OPUS_GOLDEN",
     "OPUS_LOG",
     "OPUS_NODE",
     "OPUS_REQUIRE_CLIENTS",

@@ -296,7 +296,8 @@ impl VerifiedBackup {
         Ok(replaced)
     }
 
-    /// Points the paths in a file of settings to `places`. Comments and layout stay.
+    /// Points the paths in a file of settings to `places`. Comments and layout stay. An encoding
+    /// that the node would refuse becomes UTF-8.
     fn with_new_paths(&self, bytes: Vec<u8>, places: &NodePlaces) -> Vec<u8> {
         let old = &self.header.places;
         let mut moves = self.external(places);
@@ -307,7 +308,7 @@ impl VerifiedBackup {
 
         let text = opus_text::decode_stored(&bytes);
         let rewritten = settings::move_paths(&text, &moves);
-        if rewritten == text {
+        if rewritten == text && opus_text::decode(&bytes).is_ok() {
             bytes
         } else {
             rewritten.into_bytes()

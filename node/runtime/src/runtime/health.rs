@@ -230,7 +230,11 @@ impl Health {
         }
     }
 
-    pub(super) fn on_same_wire(&mut self, peer: PeerId) {
+    pub(super) fn on_same_wire(&mut self, ctx: &RuntimeCtx, peer: PeerId) {
+        self.bootstrap_failure.take_if(|failure| {
+            matches!(failure, BootstrapFailure::Wire { .. })
+                && bootstrap_address(ctx, peer).is_some()
+        });
         if let Some(node) = node_id(&peer) {
             self.other_wires.remove(node);
         }

@@ -76,3 +76,19 @@ async fn bad_backup_changes_nothing() {
     first.stop().await;
     server.text("backup saved --data-dir n/data").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_refuses_settings_that_it_cannot_read() {
+    let server = Bench::new();
+    start(&server, "create", TCP).await.stop().await;
+    server.replace("pasted.toml", "\npsk_file = \u{201c}/x/psk\u{201d}\n");
+
+    let line = "backup saved --data-dir n/data --config pasted.toml";
+    let output = server.run(line).await;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        !output.status.success() && errors.contains("line 2"),
+        "{errors}"
+    );
+    assert!(!server.path("saved").exists());
+}

@@ -36,7 +36,8 @@ pub(in crate::runtime) fn locate_client(ctx: &RuntimeCtx, client: IpAddr) -> Opt
 
 /// The ports of the replicas at one node that have a usable address.
 ///
-/// Without a listing, as from Kademlia, each port counts at all addresses of the node.
+/// Without a listing, which a node omits if it has not tested them, each port counts at all
+/// addresses of the node.
 fn usable_ports(replica: &Replica, reachable: &[IpAddr], is_local: bool) -> Vec<ListedPort> {
     let untested = |&port| ListedPort {
         replica: 0,

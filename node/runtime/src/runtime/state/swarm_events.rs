@@ -312,7 +312,7 @@ impl Core {
         match theirs.wire {
             Some(number) if theirs.network == self.ctx.options.network => {
                 if number == wire::NUMBER {
-                    self.health.on_same_wire(peer);
+                    self.health.on_same_wire(&self.ctx, peer);
                     return true;
                 }
                 let other = OtherWire::new(number, &info.agent_version);
