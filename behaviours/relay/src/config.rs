@@ -84,7 +84,6 @@ impl Default for Config {
 #[derive(Clone, Debug)]
 pub struct CompleteConfig {
     /// Frames by which the source may lead the slowest sink; at most 1,024 once they exceed 1 MiB.
-    /// Released relays hold only 4,096 frames, including the kept ones.
     pub window_frames: usize,
     /// Payload bytes by which the source may lead the slowest sink.
     pub window_bytes: usize,

@@ -122,6 +122,8 @@ impl Complete {
         }
         if top.stable > self.stable && self.role != Role::Source {
             self.stable = top.stable;
+            // First, because the eviction may open the flow of a file, and end the searches.
+            self.start_seeks(ctx);
             self.evict_stable(ctx);
             let behind = ctx.config.complete.window_frames as u64 / 8;
             for index in 0..self.links.len() {
