@@ -378,8 +378,8 @@ fn link_states() -> LinkStates {
     LinkStates {
         slot: 9,
         hints: Few(vec![
-            TopologyHint::FirstHop([3; 16]),
-            TopologyHint::Subnet([4; 16]),
+            TopologyHint::FirstHop([0x23; 16]),
+            TopologyHint::subnet([0x24; 16]),
             TopologyHint::System(5),
         ]),
         links: Few(vec![link]),

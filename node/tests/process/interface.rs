@@ -100,7 +100,13 @@ async fn documented_settings_and_their_values_are_accepted() {
         assert!(words(&described).contains(&*variable), "{variable}");
 
         for value in items {
-            bench.replace("opus.toml", &format!("{subject} = {value}"));
+            // The docs require this setting beside `apps.wasm`.
+            let required = if subject == "apps.wasm" {
+                "apps.run = 'approved'"
+            } else {
+                ""
+            };
+            bench.replace("opus.toml", &format!("{subject} = {value}\n{required}"));
             bench.text("config check --strict --config opus.toml").await;
         }
     }

@@ -284,7 +284,7 @@ fn values() -> Vec<Message> {
         pushed(Function::Sum, true),
         pushed(Function::Count, true),
         pushed(Function::TopK(3), false),
-        PushedRecord::gone(KEY, origin(false)),
+        PushedRecord::gone(KEY, origin(true)),
     ];
 
     let per_level = KeySpec {

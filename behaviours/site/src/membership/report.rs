@@ -16,7 +16,7 @@ use crate::{
     ctx::Ctx,
     root::RosterEntry,
     timer::{Timer, jitter},
-    wire::{Edition, MemberRow, MemberState, Message, ROWS_MAX, Role},
+    wire::{Edition, MemberRow, MemberState, Message, Programs, ROWS_MAX, Role},
 };
 
 impl Membership {
@@ -219,6 +219,11 @@ impl Membership {
         }
         let row = MemberRow::new(me, Role::Sink, MemberState::Joined, 0);
         let entered = roster.enter(ctx.me.clone(), Role::Sink, 0, now);
+        let sinks = Programs {
+            listens: true,
+            ..Programs::default()
+        };
+        roster.set_programs(me, 0, sinks);
         if entered.is_some()
             && let Some(state) = roster.apply(&row, now)
         {

@@ -58,7 +58,7 @@ pub(crate) fn status() -> Status {
         verdict: Verdict::Ok,
         cause: None,
         fix: None,
-        version: "0.1.0".to_owned(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
         network: "main".to_owned(),
         profile: "isolated".to_owned(),
         socket: "/run/n.sock".to_owned(),

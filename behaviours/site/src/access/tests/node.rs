@@ -160,6 +160,9 @@ pub(super) fn join(role: Role, permit: Option<Permit>) -> Message {
         uplink: None,
         stranded: false,
         permit: permit.map(Box::new),
-        programs: declared(role),
+        programs: crate::Programs {
+            listens: true,
+            ..declared(role)
+        },
     })
 }

@@ -208,8 +208,10 @@ async fn invalid_frames_close_the_tunnel() {
 async fn peer_that_reads_no_replies_is_disconnected() {
     let (mut near, far) = duplex(1 << 16);
     let refuse = Box::new(|channel: Channel, _| channel.reply(Err(Unreached::Full)));
-    listen(vec![far], &Budget::default(), refuse);
+    let listener = listen(vec![far], &Budget::default(), refuse);
     near.write_all(&greeting()).await.unwrap();
     let opens = OPEN.repeat(1 << 19);
-    assert!(near.write_all(&opens).await.is_err());
+    // The listener discards what follows its farewell, so the write itself may succeed.
+    drop(near.write_all(&opens).await);
+    timeout(MINUTE, listener).await.unwrap().unwrap();
 }
