@@ -232,11 +232,13 @@ impl Outputs {
         let server = TcpListener::bind(address).await.unwrap();
         self.event("share", &mut share, "healthy").await;
         let _open = connect(at, &server).await;
-        self.nodes[0].kill().await;
+        // A dead node would refuse the next dial, which ends the wait at once.
+        self.nodes[0].signal(Signal::STOP);
         self.event("forward", &mut forward, "waiting").await;
         let checks = self.nodes[1].doctor().await;
         self.add_names("checks", checks.into_iter().map(|check| check.name));
 
+        self.nodes[0].kill().await;
         self.end("share", share).await;
         self.end("forward", forward).await;
     }
