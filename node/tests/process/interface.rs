@@ -100,11 +100,11 @@ async fn documented_settings_and_their_values_are_accepted() {
         assert!(words(&described).contains(&*variable), "{variable}");
 
         for value in items {
-            // The docs require this setting beside `apps.wasm`.
-            let required = if subject == "apps.wasm" {
-                "apps.run = 'approved'"
-            } else {
-                ""
+            // The docs require a second setting beside these.
+            let required = match subject {
+                "apps.wasm" => "apps.run = 'approved'",
+                "metrics_allow" => "metrics = '0.0.0.0:4880'",
+                _ => "",
             };
             bench.replace("opus.toml", &format!("{subject} = {value}\n{required}"));
             bench.text("config check --strict --config opus.toml").await;

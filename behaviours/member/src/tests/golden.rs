@@ -49,7 +49,7 @@ fn admission_messages_may_never_change() {
         .unwrap();
     assert_eq!(
         &blake3::hash(samples.as_bytes()).to_hex()[..16],
-        "0000000000000000",
+        "2e432eccb7fe5e6a",
         "the messages of /opus/member/1 may never change"
     );
 }

@@ -283,7 +283,9 @@ impl Bare {
             .iter()
             .find(|vector| vector.name == "WELCOME")
             .unwrap();
-        self.bytes(&unhex(&welcome.hex)).await;
+        // From version 0.1.0 to 9.9.9, because a client refuses a node that is older than itself.
+        let hex = welcome.hex.replace("302e312e30", "392e392e39");
+        self.bytes(&unhex(&hex)).await;
     }
 
     /// Waits for a call and answers it with `fault`.

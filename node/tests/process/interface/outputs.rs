@@ -97,7 +97,7 @@ impl Outputs {
     async fn site(&mut self) {
         for page in ["one", "two"] {
             self.bench.replace("www/index.html", page);
-            self.once("deploy", "www --name site --copies 1 --private")
+            self.once("deploy", "www --name site --copies 1 --private --dotfiles")
                 .await;
         }
         self.once("app show", "site").await;
