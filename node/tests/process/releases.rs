@@ -206,8 +206,12 @@ async fn released_settings_and_specs_are_valid() {
             Release::THIRD => &["news", "chat", "hall", "empty", "gone"],
             _ => &["news", "files", "chat", "hall", "empty", "gone"],
         };
+        let key = match release {
+            Release::FOURTH => "home-1/.config/opus/owner.key",
+            _ => "owner.key",
+        };
         let sign = async |app: &str| {
-            let line = format!("app sign {app}.toml --key owner.key --out again.app");
+            let line = format!("app sign {app}.toml --key {key} --out again.app");
             bench.json(&line).await;
         };
         let deploy = async |name: &str| {
