@@ -18,7 +18,7 @@ use super::{
     connect::{connect, connect_any_version},
     dicast::node_count,
     exit::{Exit, Failure},
-    output::{Output, duration, table},
+    output::{Output, duration, note, table},
 };
 
 mod activity;
@@ -42,6 +42,13 @@ pub(super) async fn status(
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let client = connect_any_version(global).await?;
+    let (running, own) = (client.welcome().version, env!("CARGO_PKG_VERSION"));
+    if running != own {
+        note(&format!(
+            "the node runs version {running}, and this command {own}; after an upgrade, restart the node"
+        ));
+    }
+
     let mut ticks = tokio::time::interval(WATCH_INTERVAL);
     loop {
         ticks.tick().await;

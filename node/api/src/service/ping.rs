@@ -12,7 +12,7 @@ use opus_ipc::message::{
     survey::{NodePing, Pinged},
 };
 use opus_member::names::{ID_LETTERS_MIN, ID_PREFIX};
-use opus_runtime::{Handle, Stopped, paths::SurveyPath};
+use opus_runtime::{Core, Handle, Stopped, paths::SurveyPath};
 use opus_swarm::streams::DIRECT_WAIT;
 use opus_tunnel::{Carrier, PathAction};
 use tokio::time::{sleep, timeout};
@@ -54,17 +54,9 @@ pub(super) async fn ping(ctx: &ServiceCtx, role: Role, params: NodePing) -> Resu
     };
     let wait = Duration::from_millis(params.wait_ms.min(WAIT_MS_MAX));
     let Ok(measured) = timeout(wait, measure(handle, node, DIRECT_WAIT.min(wait / 2))).await else {
-        let obstacle = handle
-            .ask(move |core| core.paths().obstacle(&[node]))
-            .await?;
-        let (cause, fix) = obstacle.unwrap_or_else(|| {
-            (
-                format!("the connection to {peer} is silent"),
-                "check the lines of both nodes",
-            )
-        });
+        let (cause, fix) = handle.ask(move |core| explain_silence(core, node)).await?;
         let fault = Fault::new(Code::Deadline, format!("no reply within {wait:?}: {cause}"));
-        return Err(fault.help(format!("check that the node runs; {fix}")));
+        return Err(fault.help(fix));
     };
     let (path, trips_ms) = measured?;
     let (via, transport) = match path.carrier {
@@ -81,6 +73,22 @@ pub(super) async fn ping(ctx: &ServiceCtx, role: Role, params: NodePing) -> Resu
         rtt_ms: trips_ms.iter().copied().fold(f64::MAX, f64::min),
         rtt_max_ms: trips_ms.iter().copied().fold(0.0, f64::max),
     })
+}
+
+/// Returns the cause and the remedy.
+fn explain_silence(core: &mut Core, node: NodeId) -> (String, String) {
+    let peer = PeerName(node).to_string();
+    if let Some((_, other)) = core.other_wires().find(|(other, _)| *other == node) {
+        return other.explain(&peer);
+    }
+
+    let (cause, fix) = core.paths().obstacle(&[node]).unwrap_or_else(|| {
+        (
+            format!("the connection to {peer} is silent"),
+            "check the lines of both nodes",
+        )
+    });
+    (cause, format!("check that the node runs; {fix}"))
 }
 
 fn is_expelled(handle: &Handle, node: NodeId) -> bool {

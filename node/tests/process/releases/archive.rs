@@ -128,7 +128,7 @@ impl Archive {
     }
 }
 
-fn remove_fields(value: &mut Value, names: &[&str]) {
+pub(super) fn remove_fields(value: &mut Value, names: &[&str]) {
     if let Value::Object(fields) = value {
         fields.retain(|name, _| !names.contains(&name.as_str()));
         for field in fields.values_mut() {

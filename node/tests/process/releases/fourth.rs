@@ -9,7 +9,7 @@ use data_encoding::BASE64;
 use walkdir::WalkDir;
 
 use super::{
-    archive::{Archive, DB_PORT, GATEWAY_PORT, SITE_PORT, serve_rows, serves},
+    archive::{Archive, DB_PORT, GATEWAY_PORT, SITE_PORT, remove_fields, serve_rows, serves},
     becomes, stored,
 };
 use crate::bench::{
@@ -154,10 +154,11 @@ async fn permits_as_text_give_their_rights() {
         succeeds(&archive, number, &with_permit(line, name)).await;
     }
 
+    // The node of the revoked permit was later expelled.
     let _guest = archive.start(4, "run").await;
     let forward = with_permit("forward db 9004:8080", "revoked");
     let refused = archive.run(4, &forward).await;
-    assert_has(&errors(&refused), "revoked");
+    assert_has(&errors(&refused), "expelled");
     assert_eq!(code(&refused), 4);
 }
 
@@ -264,6 +265,12 @@ async fn backups_restore_identities_keys_state_and_content() {
         for dir in ["node", "home"] {
             fs::remove_dir_all(path(&format!("{dir}-{number}"))).unwrap();
         }
+        // The nodes ran on after their backups, and saw each other again.
+        let listed = format!("members-{number}.json");
+        let mut members = serde_json::from_str(&stored(&archive.bench, &listed)).unwrap();
+        remove_fields(&mut members, &["last_seen"]);
+        archive.bench.replace(&listed, &members.to_string());
+
         let restore = format!("restore node-{number}.backup --data-dir node-{number}");
         archive.text(number, &restore).await;
 
