@@ -75,8 +75,10 @@ pub(super) fn header_of(
 pub(super) fn view_of(sources: &Sources) -> Result<ConfigView, Failure> {
     let (merged, errors) = opus_config::load_leniently(sources);
     let is_misread = |error: &ConfigError| {
+        if let ConfigError::Read { error, .. } = error {
+            return error.kind() == ErrorKind::InvalidData;
+        }
         matches!(error, ConfigError::Toml { .. })
-            || matches!(error, ConfigError::Read { error, .. } if error.kind() == ErrorKind::InvalidData)
     };
     if let Some(error) = errors.into_iter().find(is_misread) {
         return Err(error.into());
