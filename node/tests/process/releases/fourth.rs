@@ -276,7 +276,8 @@ async fn backups_restore_identities_keys_state_and_content() {
 
         let mut node = archive.start(number, "run").await;
         becomes(&node, "member").await;
-        assert_prints_all(&archive, number, &COMMANDS[..9]).await;
+        // A backup has the last save of the month's traffic, which the archive's output exceeds.
+        assert_prints_all(&archive, number, &COMMANDS[..8]).await;
         serves_folder(&archive, port, "site-2").await;
         node.kill().await;
     }
