@@ -58,6 +58,9 @@ pub(super) struct ConnectedPeer {
     pub(super) ping_min: Option<Duration>,
     pub(super) upgrade: QuicUpgrade,
     pub(super) version: String,
+    /// Whether it has another network or wire, and so is disconnected once it `has_our_identify`.
+    pub(super) is_foreign: bool,
+    pub(super) has_our_identify: bool,
     /// Whether identify named dicast among its protocols.
     pub(super) supports_dicast: bool,
     /// Whether it is a circuit relay, which implies that it is proven public.

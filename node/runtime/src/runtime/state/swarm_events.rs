@@ -253,18 +253,41 @@ impl Core {
     }
 
     fn on_identify(&mut self, event: identify::Event) {
-        let identify::Event::Received {
-            connection_id,
-            peer_id,
-            info,
-        } = event
-        else {
-            return;
+        let peer = match event {
+            identify::Event::Received {
+                connection_id,
+                peer_id,
+                info,
+            } => {
+                if self.admits(peer_id, &info) {
+                    return self.on_identified(peer_id, connection_id, info);
+                }
+                peer_id
+            }
+            identify::Event::Sent { peer_id, .. } => {
+                if let Some(link) = self.ctx.peers.get_mut(&peer_id) {
+                    link.has_our_identify = true;
+                }
+                peer_id
+            }
+            identify::Event::Pushed { .. } | identify::Event::Error { .. } => return,
         };
-        if !self.admits(peer_id, &info) {
-            return;
-        }
 
+        // Our identify is the peer's only explanation, and its request may come after its answer.
+        let link = self.ctx.peers.get(&peer);
+        if link.is_some_and(|link| link.is_foreign && link.has_our_identify)
+            && self.ctx.swarm.disconnect_peer_id(peer).is_err()
+        {
+            tracing::debug!(%peer, "already disconnected");
+        }
+    }
+
+    fn on_identified(
+        &mut self,
+        peer_id: PeerId,
+        connection_id: ConnectionId,
+        info: identify::Info,
+    ) {
         let supports_kad = self.ctx.behaviour().reach.kad.as_ref().is_some_and(|kad| {
             info.protocols
                 .iter()
@@ -306,7 +329,7 @@ impl Core {
         }
     }
 
-    /// Whether a peer has this node's network and wire. Any other is disconnected, and not banned.
+    /// Whether a peer has this node's network and wire. Marks any other, but does not ban it.
     fn admits(&mut self, peer: PeerId, info: &identify::Info) -> bool {
         let theirs = Greeting::parse(&info.protocol_version);
         match theirs.wire {
@@ -325,8 +348,8 @@ impl Core {
 
         let now = self.ctx.now();
         self.ctx.book_mut().back_off_fully(now, &peer);
-        if self.ctx.swarm.disconnect_peer_id(peer).is_err() {
-            tracing::debug!(%peer, "already disconnected");
+        if let Some(link) = self.ctx.peers.get_mut(&peer) {
+            link.is_foreign = true;
         }
         false
     }
