@@ -45,7 +45,8 @@ pub(super) async fn status(
     let (running, own) = (client.welcome().version, env!("CARGO_PKG_VERSION"));
     if running != own {
         note(&format!(
-            "the node runs version {running}, and this command {own}; after an upgrade, restart the node"
+            "the node runs version {running}, and this command {own}; after an upgrade, \
+             restart the node"
         ));
     }
 
