@@ -1,8 +1,9 @@
 //! Bounds the memory of hole punching. libp2p keeps an entry for every attempt for good, so its
 //! behaviour is replaced from time to time. A punch in progress continues, without its retries.
 //!
-//! A failed punch over TCP leaves state in the routers that also fails the next ones. Those
-//! therefore try QUIC as well, even if no peer has observed this node's UDP port.
+//! Each punch tries QUIC as well, even if no peer has observed this node's UDP port. A stream that
+//! starts over TCP cannot bear loss until a second punch succeeds. And a failed punch over TCP
+//! leaves state in the routers that also fails the next ones.
 //!
 //! A punch that fails keeps a dial busy for ten seconds, and libp2p tries three times on each
 //! circuit. A peer with which all three have failed gets one attempt on later circuits. So do all
@@ -37,7 +38,8 @@ const STREAK_MAX: u32 = 6;
 #[derive(Debug)]
 pub struct BoundedPunches {
     me: PeerId,
-    candidates: VecDeque<Multiaddr>,
+    /// The addresses that a punch offers, newest first.
+    pub(super) candidates: VecDeque<Multiaddr>,
     entries: usize,
     quic_port: Option<u16>,
     running: Vec<ConnectionId>,
@@ -61,19 +63,16 @@ impl BoundedPunches {
         Corrected::new(dcutr::Behaviour::new(me), correction)
     }
 
-    /// Offers QUIC at each observed address whose router has preserved the port.
-    fn offer_quic(&self, inner: &mut dcutr::Behaviour) {
-        for twin in self
-            .candidates
-            .iter()
-            .filter(|it| !is_relayed(it))
-            .filter_map(twin_of)
-        {
-            if twin.iter().nth(1) == self.quic_port.map(Protocol::Udp) {
-                let candidate = NewExternalAddrCandidate { addr: &twin };
-                inner.on_swarm_event(FromSwarm::NewExternalAddrCandidate(candidate));
-            }
-        }
+    /// The address of QUIC beside an observed one of TCP, if the router has preserved the port.
+    fn quic_beside(&self, observed: &Multiaddr) -> Option<Multiaddr> {
+        let port = Protocol::Udp(self.quic_port?);
+        twin_of(observed).filter(|twin| twin.iter().nth(1) == Some(port))
+    }
+
+    fn remember(&mut self, address: Multiaddr) {
+        self.candidates.retain(|known| *known != address);
+        self.candidates.push_front(address);
+        self.candidates.truncate(CANDIDATES_MAX);
     }
 }
 
@@ -88,9 +87,15 @@ impl Correction for BoundedPunches {
             if !is_global(addr) {
                 return false;
             }
-            self.candidates.retain(|known| known != addr);
-            self.candidates.push_front(addr.clone());
-            self.candidates.truncate(CANDIDATES_MAX);
+
+            if !is_relayed(addr)
+                && let Some(twin) = self.quic_beside(addr)
+            {
+                let candidate = NewExternalAddrCandidate { addr: &twin };
+                inner.on_swarm_event(FromSwarm::NewExternalAddrCandidate(candidate));
+                self.remember(twin);
+            }
+            self.remember(addr.clone());
         } else if let FromSwarm::NewListenAddr(new) = event
             && let Some(Protocol::Udp(port)) = new.addr.iter().nth(1)
             && !is_relayed(new.addr)
@@ -100,7 +105,6 @@ impl Correction for BoundedPunches {
             && self.running.contains(&failed.connection_id)
         {
             self.running.retain(|&dial| dial != failed.connection_id);
-            self.offer_quic(inner);
             self.streak = self.streak.saturating_add(1);
             // libp2p starts its next attempt when it learns of the failure.
             return self.streak <= STREAK_MAX

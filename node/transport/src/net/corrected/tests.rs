@@ -207,6 +207,26 @@ fn hole_punching_forgets_old_entries() {
 }
 
 #[test]
+fn first_punch_offers_quic_where_the_router_keeps_ports() {
+    let address = |text: &str| text.parse::<Multiaddr>().unwrap();
+    let mut dcutr = BoundedPunches::dcutr(PeerId::random());
+    dcutr.on_swarm_event(FromSwarm::NewListenAddr(NewListenAddr {
+        listener_id: ListenerId::next(),
+        addr: &address("/ip4/192.168.1.2/udp/4801/quic-v1"),
+    }));
+
+    let kept = address("/ip4/11.7.0.1/tcp/4801");
+    let changed = address("/ip4/11.7.0.2/tcp/50000");
+    for addr in [&kept, &changed] {
+        let observed = NewExternalAddrCandidate { addr };
+        dcutr.on_swarm_event(FromSwarm::NewExternalAddrCandidate(observed));
+    }
+
+    let quic = address("/ip4/11.7.0.1/udp/4801/quic-v1");
+    assert_eq!(dcutr.correction.candidates, [changed, kept, quic]);
+}
+
+#[test]
 fn identify_sends_public_and_used_addresses_among_hundreds() {
     let config = identify::Config::new(String::new(), Keypair::generate_ed25519().public());
     let mut identify = Corrected::new(identify::Behaviour::new(config), BestListeners::default());
