@@ -1,4 +1,7 @@
 //! Collects the licences of everything that is linked into the programs or embedded in them.
+//!
+//! `cargo-about` would not do: it ignores the `NOTICE` files that Apache-2.0 obliges us to pass on,
+//! and gives a crate without a licence text the standard terms, which name no holder.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
