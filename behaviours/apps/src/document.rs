@@ -16,6 +16,7 @@ use crate::{
     content::Content,
     error::{SpecError, narrow},
     grant::SignedGrant,
+    pasted,
     spec::{AppKind, Component, DEADLINE_MS_DEFAULT, LATENCY_MS_DEFAULT, Region, Sla, Spec},
 };
 
@@ -39,7 +40,7 @@ impl Spec {
     /// Errors: [`SpecError`], which names the field, and suggests a replacement for an unknown key.
     pub fn from_toml(text: &str) -> Result<Self, SpecError> {
         let invalid = |error: toml::de::Error| SpecError::Toml(error.to_string());
-        let written: toml::Table = text.parse().map_err(invalid)?;
+        let written: toml::Table = text.parse().map_err(|error| syntax_error(text, &error))?;
         let table = spelling::normalize(&written);
         keys::check(&table)?;
         // Only errors from the text itself show the line.
@@ -75,6 +76,20 @@ impl Spec {
         }
         Ok(bytes)
     }
+}
+
+/// The parser shows the line, in which a pasted character looks right or cannot be seen.
+fn syntax_error(text: &str, error: &toml::de::Error) -> SpecError {
+    let start = error.span().map_or(0, |span| span.start);
+    let index = text
+        .bytes()
+        .take(start)
+        .filter(|&byte| byte == b'\n')
+        .count();
+    let line = text.trim_start_matches('\u{feff}').lines().nth(index);
+
+    let remedy = line.and_then(pasted::remedy).unwrap_or_default();
+    SpecError::Toml(format!("{error}{remedy}"))
 }
 
 impl Serialize for Spec {

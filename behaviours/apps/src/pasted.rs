@@ -12,6 +12,8 @@ const STARTS_MAX: usize = 64;
 /// Quotes and markup on either side of a name or an address.
 const WRAPPERS: &str = "\"'`“”„‘’‚«»<>()";
 
+const QUOTES: [char; 11] = ['"', '“', '”', '„', '«', '»', '″', '\'', '‘', '’', '‚'];
+
 /// The gaps that a token may contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TokenGaps {
@@ -92,6 +94,39 @@ pub fn is_invisible(letter: char) -> bool {
         letter,
         '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}'
     ) || matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Whether `letter` is a straight or a typographic quotation mark.
+pub fn is_quote(letter: char) -> bool {
+    QUOTES.contains(&letter)
+}
+
+/// What to change in a line of TOML that does not parse, if it has a character that web pages and
+/// word processors insert.
+pub fn remedy(line: &str) -> Option<String> {
+    let before_comment = line.split('#').next().unwrap_or_default();
+    before_comment.chars().find_map(remedy_for_letter)
+}
+
+fn remedy_for_letter(letter: char) -> Option<String> {
+    let code = u32::from(letter);
+    if letter.is_ascii() {
+        None
+    } else if is_quote(letter) {
+        Some(format!(
+            "replace curly quotes such as {letter} with straight ones (\")"
+        ))
+    } else if letter.is_whitespace() {
+        Some(format!(
+            "replace the no-break or special space U+{code:04X} with a plain space"
+        ))
+    } else if is_invisible(letter) {
+        Some(format!(
+            "remove the invisible character U+{code:04X}, or type the line again"
+        ))
+    } else {
+        None
+    }
 }
 
 /// Returns the joined words, and the offsets of their starts and ends. A forbidden gap stays as a

@@ -10,6 +10,22 @@ fn spec(kind: &str, rest: &str) -> Spec {
 const COMPLETE: &str = "sla.reliability = 1\n";
 
 #[test]
+fn pasted_characters_are_named_with_their_line() {
+    for (line, remedy) in [
+        ("kind = “multicast”", "curly quotes such as “"),
+        ("version\u{a0}= 1", "space U+00A0"),
+        ("version\u{200b} = 1", "invisible character U+200B"),
+    ] {
+        let text = format!("\u{feff}name = \"a\" # “a”\r\n{line}\r\n");
+        let error = Spec::from_toml(&text).unwrap_err().to_string();
+        assert!(
+            error.contains("line 2") && error.contains(remedy),
+            "{error}"
+        );
+    }
+}
+
+#[test]
 fn tables_survive_signing() {
     let tables = "[delivery]\nbehind = \"skip\"\npatience_ms = 5\nkeep_kib = 6\nkeep_s = 7\n\
                   sender_copies = 2\nsigned = true\n\

@@ -2,16 +2,14 @@
 
 use std::{io, path::Path};
 
+use opus_apps::pasted;
 use serde::Deserialize;
 use toml::{
     Spanned,
     de::{DeTable, DeValue, ValueDeserializer},
 };
 
-use super::{
-    ConfigError,
-    text::{is_invisible, is_quote},
-};
+use super::ConfigError;
 
 /// Characters of a faulty line that an error quotes.
 const QUOTE_CHARS_MAX: usize = 100;
@@ -126,32 +124,10 @@ fn explain(message: &str, line: &str) -> String {
     };
     let message = message.trim().replace('\n', "; ");
 
-    let remedy = setting.chars().find_map(pasted_character);
+    let remedy = pasted::remedy(setting);
     match remedy.as_deref().or_else(|| mistake(setting, is_bare)) {
         Some(remedy) => format!("{message} in `{shown}`; {remedy}"),
         None => format!("{message} in `{shown}`"),
-    }
-}
-
-/// The remedy for a character that web pages and word processors insert.
-fn pasted_character(letter: char) -> Option<String> {
-    let code = u32::from(letter);
-    if letter.is_ascii() {
-        None
-    } else if is_quote(letter) {
-        Some(format!(
-            "replace curly quotes such as {letter} with straight ones (\")"
-        ))
-    } else if letter.is_whitespace() {
-        Some(format!(
-            "replace the no-break or special space U+{code:04X} with a plain space"
-        ))
-    } else if is_invisible(letter) {
-        Some(format!(
-            "remove the invisible character U+{code:04X}, or type the line again"
-        ))
-    } else {
-        None
     }
 }
 

@@ -1,13 +1,6 @@
 //! Text as web pages and word processors show it: special spaces and typographic characters.
 
-pub use opus_apps::pasted::is_invisible;
-
-const QUOTES: [char; 11] = ['"', '“', '”', '„', '«', '»', '″', '\'', '‘', '’', '‚'];
-
-/// Whether `letter` is a straight or a typographic quotation mark.
-pub fn is_quote(letter: char) -> bool {
-    QUOTES.contains(&letter)
-}
+pub use opus_apps::pasted::{is_invisible, is_quote};
 
 /// A value with plain spaces, and without invisible characters and surrounding space.
 pub(super) fn plain(text: &str) -> String {
