@@ -53,7 +53,7 @@ mod names;
 /// or one with another private network key, would otherwise block all further dials to it.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 
-/// Under a narrow upload limit, a dial over QUIC waits this long, so that one over TCP wins.
+/// Under a narrow upload limit, a dial or a punch over QUIC waits this long, so that TCP wins.
 const QUIC_DELAY_NARROW: Duration = Duration::from_millis(1_500);
 
 tokio::task_local! {
@@ -406,7 +406,7 @@ impl Guarded {
         let checked = async move {
             let route = traffic.route_of(&address);
             let is_costly = route.transport == Quic && route.zone != Zone::Loopback;
-            if is_costly && opts.role.is_dialer() && traffic.is_narrow() {
+            if is_costly && traffic.is_narrow() {
                 Delay::new(QUIC_DELAY_NARROW).await;
             }
             let count = || traffic.meter().count_dial(route);
