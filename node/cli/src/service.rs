@@ -122,9 +122,10 @@ pub(super) fn uninstall_if_node(data_dir: &Path, pid: Option<u32>) -> Result<(),
 
     let is_system = is_system_node(data_dir);
     let manager = Manager::find(scope(!is_system))?;
-    let of_user = view_of(&sources_of(directories(Scope::User)))?;
-    let is_stopped_service = manager.has_unit()
-        && of_user.path(opus_config::keys::DATA_DIR.name).as_deref() == Some(data_dir);
+    // The members know of the leave by now, so another node's broken settings must not stop it.
+    let of_user = view_of(&sources_of(directories(Scope::User))).ok();
+    let users_dir = of_user.and_then(|view| view.path(opus_config::keys::DATA_DIR.name));
+    let is_stopped_service = manager.has_unit() && users_dir.as_deref() == Some(data_dir);
     if is_system || is_stopped_service || pid.is_some_and(|pid| manager.runs(pid)) {
         manager.require_rights()?;
         manager.require_own_unit()?;
