@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::{AsyncWriteExt, StreamExt};
 use libp2p::{
     Multiaddr, Swarm, identify,
     identity::Keypair,
-    swarm::{self, SwarmEvent},
+    ping,
+    swarm::{self, NetworkBehaviour, SwarmEvent},
     tcp,
 };
+use opus_swarm::{node_id, streams};
 use opus_transport::net::transport::secure;
 
 use super::bench::{Bench, Node, assert_has, code, ends, printed, until};
@@ -26,23 +28,10 @@ const UNHEALTHY: i32 = 5;
 struct Peer(Swarm<identify::Behaviour>);
 
 impl Peer {
-    /// Always has the same identity.
     async fn dial(node: &Node, protocol_version: &str, version: &str) -> Self {
-        let keypair = Keypair::ed25519_from_bytes([7; 32]).unwrap();
-        let identify = identify::Config::new(protocol_version.to_owned(), keypair.public())
+        let identify = identify::Config::new(protocol_version.to_owned(), keypair().public())
             .with_agent_version(format!("opus-node/{version}"));
-        let tcp = tcp::tokio::Transport::new(tcp::Config::default());
-        let mut swarm = Swarm::new(
-            secure(tcp, &keypair).unwrap(),
-            identify::Behaviour::new(identify),
-            keypair.public().to_peer_id(),
-            swarm::Config::with_tokio_executor()
-                .with_idle_connection_timeout(Duration::from_secs(3_600)),
-        );
-
-        let address: Multiaddr = node.address("/tcp/").await.parse().unwrap();
-        swarm.dial(address).unwrap();
-        Self(swarm)
+        Self(dial(node, identify::Behaviour::new(identify)).await)
     }
 
     /// Runs until the node disconnects it. Returns the node's protocol version, if that arrived.
@@ -59,6 +48,66 @@ impl Peer {
             }
         }
     }
+}
+
+/// Answers pings and identify, and never asks for the node's identify.
+#[derive(NetworkBehaviour)]
+struct Incurious {
+    identify: streams::Behaviour,
+    ping: ping::Behaviour,
+}
+
+/// All peers have this identity.
+fn keypair() -> Keypair {
+    Keypair::ed25519_from_bytes([7; 32]).unwrap()
+}
+
+async fn dial<B: NetworkBehaviour>(node: &Node, behaviour: B) -> Swarm<B> {
+    let tcp = tcp::tokio::Transport::new(tcp::Config::default());
+    let mut swarm = Swarm::new(
+        secure(tcp, &keypair()).unwrap(),
+        behaviour,
+        keypair().public().to_peer_id(),
+        swarm::Config::with_tokio_executor()
+            .with_idle_connection_timeout(Duration::from_secs(3_600)),
+    );
+
+    let address: Multiaddr = node.address("/tcp/").await.parse().unwrap();
+    swarm.dial(address).unwrap();
+    swarm
+}
+
+/// The answer of identify, in protobuf: the key is field 1, and the protocol version field 5.
+fn identify_answer(protocol_version: &str) -> Vec<u8> {
+    let counted = |bytes: &[u8]| [&[u8::try_from(bytes.len()).unwrap()], bytes].concat();
+    let key = counted(&keypair().public().encode_protobuf());
+    let version = counted(protocol_version.as_bytes());
+    counted(&[vec![0x0a], key, vec![0x2a], version].concat())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "only waits"]
+async fn older_peer_that_never_asks_is_disconnected() {
+    let bench = Bench::new();
+    let [node] = bench.nodes(["n"], "").await;
+    let me = node_id(&keypair().public().to_peer_id()).unwrap();
+    let mut identify = streams::Behaviour::new("/ipfs/id/1.0.0", me);
+    let mut requests = identify.inbound().unwrap();
+    let ping = ping::Behaviour::default();
+    let mut peer = dial(&node, Incurious { identify, ping }).await;
+
+    let closed = tokio::spawn(async move {
+        let is_closed = |event| matches!(event, SwarmEvent::ConnectionClosed { .. });
+        while !is_closed(peer.select_next_some().await) {}
+    });
+    let (_, mut request) = ends("the request", requests.next()).await.unwrap();
+    let answer = identify_answer("/opus/main/1");
+    request.write_all(&answer).await.unwrap();
+    request.close().await.unwrap();
+
+    let status = async || printed(&bench.run("--socket n/s status").await);
+    until("its name", async || status().await.contains("upgrade it")).await;
+    ends("the disconnection", closed).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

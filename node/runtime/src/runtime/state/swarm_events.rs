@@ -199,6 +199,12 @@ impl Core {
     }
 
     fn on_ping(&mut self, event: &ping::Event) {
+        // A foreign peer has until its second ping to ask for our identify.
+        let link = self.ctx.peers.get(&event.peer);
+        if link.is_some_and(|link| link.is_foreign && link.ping.is_some()) {
+            self.ctx.swarm.close_connection(event.connection);
+        }
+
         match &event.result {
             Ok(rtt) => {
                 if let Some(link) = self.ctx.peers.get_mut(&event.peer) {
