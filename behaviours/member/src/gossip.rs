@@ -178,7 +178,6 @@ impl GossipState {
         self.links.insert(peer, link);
         self.timers
             .set_earliest(Timer::Links, now + link::GREETING_TIME);
-        self.note_present(now, peer);
     }
 
     fn on_message(
@@ -198,6 +197,7 @@ impl GossipState {
                 .push_back(Output::Penalise(from, Offence::Flood));
         }
 
+        let is_greeting = matches!(body, Body::Digest(_) | Body::Summary { .. });
         match body {
             Body::Digest(digest) => match link.on_digest(digest, &admission.roster) {
                 Some(summary) => self.send(from, summary),
@@ -230,6 +230,10 @@ impl GossipState {
             Body::Roll(roll) => self.on_roll(now, admission, from, &roll),
         }
 
+        // A connection proves too little, since a peer of another wire makes one too.
+        if is_greeting {
+            self.note_present(now, from);
+        }
         if self.links[&from].has_news(admission.roster.serial()) {
             self.timers
                 .set_earliest(Timer::News, now + self.batch_time());
@@ -287,7 +291,9 @@ impl GossipState {
         self.roll.add(self.me);
         for (&peer, link) in &mut self.links {
             link.roll_known = 0;
-            self.roll.expect(peer);
+            if link.has_compared() {
+                self.roll.expect(peer);
+            }
         }
         self.timers.set(Timer::Absences, self.roll.absences_at());
     }

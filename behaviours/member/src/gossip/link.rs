@@ -190,6 +190,10 @@ impl RosterLink {
         self.transfer.is_none().then(|| summary(roster, true))
     }
 
+    pub(super) const fn has_compared(&self) -> bool {
+        self.transfer.is_some()
+    }
+
     /// Whether a page may be due for a roster with this `serial`.
     pub(super) fn has_news(&self, serial: u64) -> bool {
         let is_idle = self

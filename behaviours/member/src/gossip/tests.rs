@@ -277,6 +277,26 @@ fn silent_peer_ends_no_doubt_and_answers_no_roll_call() {
 }
 
 #[test]
+fn peer_that_connects_and_never_greets_is_online_nowhere() {
+    let mut net = TestNet::linked(3, |_| SERVER);
+    net.disconnect(SERVER, 2);
+    net.members[2].is_silent = true;
+    net.run_for(5 * SECOND);
+    assert_eq!(net.call(&[1]), [[2]]);
+    net.run_for(5 * SECOND);
+
+    net.input(1, Input::Command(RosterCommand::Call(SECOND)));
+    net.run_for(SECOND / 2);
+    net.connect(SERVER, 2);
+    net.run_for(3 * SECOND);
+
+    for member in [SERVER, 1] {
+        let gossip = &net.members[member].gossip;
+        assert!(!gossip.is_online(net.now, net.members[2].id));
+    }
+}
+
+#[test]
 fn roll_call_finds_silent_and_cut_off_members() {
     let mut net = TestNet::linked(7, |member| (member - 1) / 2);
     net.connect(3, 4);
