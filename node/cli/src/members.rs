@@ -380,7 +380,7 @@ fn show_machines<'a>(
 
 fn show_codes(to: &mut dyn Write, view: &NetworkView, now_s: u64) -> io::Result<()> {
     if view.invitations.is_empty() {
-        return writeln!(to, "\nno open codes");
+        return writeln!(to, "\nno open codes at this machine");
     }
 
     let codes = view.invitations.iter().map(|code| {

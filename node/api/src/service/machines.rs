@@ -272,7 +272,8 @@ fn line(
     line.version = own.or(stated).map(str::to_owned);
     if let Some((_, other)) = core.other_wires().find(|(other, _)| *other == node) {
         (line.older, line.newer) = (!other.is_newer, other.is_newer);
-        (line.online, line.version) = (false, other.version.clone());
+        (line.online, line.path) = (false, None);
+        line.version.clone_from(&other.version);
     }
     if let Some(description) = record.description {
         line.host = description.host.filter(|_| record.name.is_none());
