@@ -5,6 +5,7 @@
 
 #![cfg(test)]
 
+mod audiences;
 mod bench;
 mod boundaries;
 mod cli;
@@ -13,6 +14,7 @@ mod closed;
 mod complete;
 mod components;
 mod crowd;
+mod defaults;
 mod dicast;
 mod discovery;
 mod disk;
@@ -41,6 +43,7 @@ mod prices;
 mod releases;
 mod restart;
 mod rollouts;
+mod sealing;
 mod services;
 mod settings;
 mod share;

@@ -1,0 +1,1 @@
+//! Audiences, groups, guests and names in a closed network.

@@ -1,0 +1,1 @@
+//! Commands that would leak or lose something refuse, or keep it.

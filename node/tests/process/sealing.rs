@@ -1,0 +1,1 @@
+//! Nodes outside a narrow audience cannot read the frames that they forward.
