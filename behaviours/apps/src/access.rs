@@ -1,33 +1,26 @@
-//! The table `[access]`: the roles for which a node needs the owner's permit.
+//! The table `[access]`: the audience of each role.
 
 use std::{fmt, str::FromStr};
+
+use crate::audience::Audience;
 
 /// Maximum number of revoked nodes. They take 6,800 of a spec's 8,192 bytes.
 pub const REVOKED_MAX: usize = 200;
 
 /// The owner's access policy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Access {
     /// The nodes that may publish.
-    pub send: Allowed,
+    pub send: Audience,
     /// The nodes that may attach a replica.
-    pub serve: Allowed,
+    pub serve: Audience,
     /// The nodes that may subscribe.
-    pub receive: Allowed,
+    pub receive: Audience,
     /// The nodes that may connect to a service. Their permits have the role of receiving, because
     /// the signed form of a permit has only three roles.
-    pub connect: Allowed,
+    pub connect: Audience,
     /// Permits with a lower serial are revoked.
     pub serial: u64,
-}
-
-/// The nodes that may take a role.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Allowed {
-    /// Every node.
-    Any,
-    /// Nodes with a permit from the owner.
-    Owner,
 }
 
 /// A role that a permit grants.
@@ -42,41 +35,69 @@ pub enum PermitRole {
 }
 
 impl Access {
-    /// Sending and serving need a permit, and every node may receive.
+    /// Sending and serving need a permit, and every member may receive.
     pub const OWNER_ONLY: Self = Self {
-        send: Allowed::Owner,
-        serve: Allowed::Owner,
-        receive: Allowed::Any,
-        connect: Allowed::Any,
+        send: Audience::OWNER,
+        serve: Audience::OWNER,
+        receive: Audience::ANY,
+        connect: Audience::OMITTED,
         serial: 1,
     };
 
-    /// Returns the nodes that may take `role`.
-    pub const fn allowed(&self, role: PermitRole) -> Allowed {
+    /// An empty table, which admits the same nodes as none.
+    pub const OMITTED: Self = Self {
+        send: Audience::OMITTED,
+        serve: Audience::OMITTED,
+        receive: Audience::OMITTED,
+        connect: Audience::OMITTED,
+        serial: 1,
+    };
+
+    /// Returns the audience of `role`.
+    pub const fn of(&self, role: PermitRole) -> &Audience {
         match role {
-            PermitRole::Send => self.send,
-            PermitRole::Serve => self.serve,
-            PermitRole::Receive => self.receive,
+            PermitRole::Send => &self.send,
+            PermitRole::Serve => &self.serve,
+            PermitRole::Receive => &self.receive,
         }
+    }
+
+    /// Like [`Self::of`].
+    pub const fn of_mut(&mut self, role: PermitRole) -> &mut Audience {
+        match role {
+            PermitRole::Send => &mut self.send,
+            PermitRole::Serve => &mut self.serve,
+            PermitRole::Receive => &mut self.receive,
+        }
+    }
+
+    /// Returns each audience with its key in the table.
+    pub const fn keys(&self) -> [(&'static str, &Audience); 4] {
+        [
+            ("send", &self.send),
+            ("serve", &self.serve),
+            ("receive", &self.receive),
+            ("connect", &self.connect),
+        ]
+    }
+
+    /// Returns the audiences in the order of [`Self::keys`].
+    pub const fn audiences_mut(&mut self) -> [&mut Audience; 4] {
+        [
+            &mut self.send,
+            &mut self.serve,
+            &mut self.receive,
+            &mut self.connect,
+        ]
     }
 }
 
 impl Default for Access {
     fn default() -> Self {
         Self {
-            send: Allowed::Any,
-            serve: Allowed::Any,
+            send: Audience::ANY,
+            serve: Audience::ANY,
             ..Self::OWNER_ONLY
-        }
-    }
-}
-
-impl Allowed {
-    /// Returns the name used in specs.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Any => "any",
-            Self::Owner => "owner",
         }
     }
 }

@@ -121,6 +121,11 @@ pub fn overlay_of(name: &str, owner: &[u8; 32]) -> OverlayId {
     OverlayId(u64::from_le_bytes(*first))
 }
 
+/// Returns whether an application may have this name.
+pub fn is_short_name(name: &str) -> bool {
+    check_label("name", name).is_ok()
+}
+
 fn parse_owner(text: &str) -> Result<[u8; 32], AppRefError> {
     if text.len() != OWNER_LETTERS || !is_base32(text) {
         return Err(AppRefError::Owner);

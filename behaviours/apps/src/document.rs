@@ -1,5 +1,7 @@
 //! The serialized form of a spec. The TOML tables and the signed CBOR maps have the same keys.
 
+use std::collections::BTreeSet;
+
 use data_encoding::HEXLOWER;
 use opus_core::{
     Limits,
@@ -34,22 +36,50 @@ const LIMITS: Limits = Limits {
     text_keys: true,
 };
 
+/// A spec as its owner wrote it, in which audiences may still have the names of machines.
+#[derive(Debug)]
+pub struct SpecFile(Document);
+
+impl SpecFile {
+    /// Errors: as for [`Spec::from_toml`], but only those of the syntax, the keys and the types.
+    pub fn parse(text: &str) -> Result<Self, SpecError> {
+        let written: toml::Table = text.parse().map_err(|error| syntax_error(text, &error))?;
+        let table = spelling::normalize(&written);
+        keys::check(&table)?;
+
+        // Only errors from the text itself show the line.
+        let document: Result<Document, toml::de::Error> = if table == written {
+            toml::from_str(text)
+        } else {
+            table.try_into()
+        };
+        let document = document.map_err(|error| SpecError::Toml(error.to_string()))?;
+        Ok(Self(document))
+    }
+
+    /// Returns the text of each audience, so that the caller can replace names by peer ids.
+    pub fn audiences_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        self.0.access.iter_mut().flat_map(AccessTable::texts_mut)
+    }
+
+    /// Returns whether the owner has chosen for or against signed frames.
+    pub fn sets_signed(&self) -> bool {
+        let delivery = self.0.delivery.as_ref();
+        delivery.is_some_and(|table| table.signed.is_some())
+    }
+
+    /// Validates the values.
+    pub fn into_spec(self) -> Result<Spec, SpecError> {
+        self.0.try_into()
+    }
+}
+
 impl Spec {
     /// Parses the TOML form. Accepts other spellings that have only one possible meaning.
     ///
     /// Errors: [`SpecError`], which names the field, and suggests a replacement for an unknown key.
     pub fn from_toml(text: &str) -> Result<Self, SpecError> {
-        let invalid = |error: toml::de::Error| SpecError::Toml(error.to_string());
-        let written: toml::Table = text.parse().map_err(|error| syntax_error(text, &error))?;
-        let table = spelling::normalize(&written);
-        keys::check(&table)?;
-        // Only errors from the text itself show the line.
-        let document: Result<Document, _> = if table == written {
-            toml::from_str(text)
-        } else {
-            table.try_into()
-        };
-        document.map_err(invalid)?.try_into()
+        SpecFile::parse(text)?.into_spec()
     }
 
     /// Decodes the CBOR map that a signature covers. Unknown keys are ignored.
@@ -130,6 +160,8 @@ struct Document {
     content: Option<Box<Content>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     state: Option<Box<crate::StateTable>>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    ports: BTreeSet<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -225,6 +257,7 @@ impl TryFrom<Document> for Spec {
             delivery: None,
             content: document.content,
             state: document.state,
+            ports: document.ports,
             revoked: document
                 .access
                 .as_ref()
@@ -260,9 +293,10 @@ impl From<Spec> for Document {
             sla: Some(write_sla(spec.sla)),
             grant: spec.grant.as_ref().map(SignedGrant::text),
             delivery: spec.delivery.map(DeliveryTable::from),
-            access: spec.access.map(|it| AccessTable::new(it, spec.revoked)),
+            access: (spec.access).map(|access| AccessTable::new(&access, spec.revoked)),
             content: spec.content,
             state: spec.state,
+            ports: spec.ports,
         }
     }
 }

@@ -3,8 +3,8 @@
 //! [`Spec`] is the validated form. [`Spec::from_toml`] rejects unknown keys. [`Spec::from_cbor`]
 //! reads the map that a signature covers and ignores unknown keys, so that an older node can carry
 //! a newer spec. [`SignedApp`] is that map with its owner and signature. A node stores an [`App`]
-//! once it has verified the signature. Where the spec's [`Access`] requires it, a node needs the
-//! owner's [`Permit`] for its role.
+//! once it has verified the signature. The spec's [`Access`] gives each role an [`Audience`]. A
+//! node outside it needs the owner's [`Permit`].
 //!
 //! The crate has only functions over plain data, so the command line can sign specs offline.
 //!
@@ -14,6 +14,7 @@
 
 mod access;
 mod appref;
+mod audience;
 mod content;
 mod delivery;
 mod document;
@@ -22,24 +23,28 @@ mod grant;
 pub mod pasted;
 mod peer;
 mod permit;
+mod roster_view;
 mod signature;
 mod signed;
 mod spec;
 mod state;
 mod state_right;
+mod succession;
 
 pub use opus_model::availability::Consistency;
 
 pub use self::{
-    access::{Access, Allowed, PermitRole, REVOKED_MAX},
-    appref::{AppRef, AppRefError, overlay_of},
+    access::{Access, PermitRole, REVOKED_MAX},
+    appref::{AppRef, AppRefError, is_short_name, overlay_of},
+    audience::{AUDIENCE_MAX, Audience, AudienceError, Circle, RESERVED_NAMES, is_group_name},
     content::{COPIES_MAX, Content, ContentKind, HostPermit, Release, Rollout},
     delivery::{Behind, Delivery},
-    document::SPEC_BYTES_MAX,
+    document::{SPEC_BYTES_MAX, SpecFile},
     error::SpecError,
     grant::{GrantClaim, SignedGrant},
     peer::PeerName,
     permit::{EXPIRY_TOLERANCE_S, Permit, PermitClaim, PermitError, Proof},
+    roster_view::{NameRecord, NameTaken, RosterView},
     signature::owner_of,
     signed::{App, Precedence, SignedApp, SignedError},
     spec::{

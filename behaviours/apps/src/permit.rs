@@ -91,7 +91,7 @@ pub enum PermitError {
         spec: u64,
     },
     /// The spec lists the node as revoked.
-    #[error("the owner has revoked the permits of this node")]
+    #[error("the owner has revoked this node")]
     NodeRevoked,
     /// The expiry and the tolerance have passed.
     #[error("the permit has expired")]
@@ -148,6 +148,29 @@ impl Permit {
         };
         permit.signature = sign(secret, &permit.message(name, network));
         permit
+    }
+
+    /// Signs the claim of a node that an audience names, with that node's own `secret`. It gives
+    /// no right, and only binds the node's [`Proof`]s to the application.
+    pub fn sign_own(app: &App, network: &str, secret: &[u8; 32]) -> Self {
+        let mut permit = Self {
+            overlay: app.overlay,
+            claim: PermitClaim {
+                node: NodeId(owner_of(secret)),
+                role: app.spec.sending_role(),
+                serial: 0,
+                until_s: None,
+            },
+            signature: [0; 64],
+        };
+        permit.signature = sign(secret, &permit.message(&app.spec.name, network));
+        permit
+    }
+
+    /// Returns whether it is the result of [`Self::sign_own`] at `node`.
+    pub fn is_own_of(&self, node: NodeId, app: &App, network: &str) -> bool {
+        (self.overlay, self.claim.node) == (app.overlay, node)
+            && self.is_signed_by(&node.0, &app.spec.name, network)
     }
 
     /// Decodes a permit without checking it. See [`Permit::verify`].

@@ -14,7 +14,7 @@ use opus_model::{
 };
 
 use crate::{
-    access::{Access, Allowed, PermitRole, REVOKED_MAX},
+    access::{Access, PermitRole},
     content::Content,
     delivery::Delivery,
     error::{SpecError, check_range},
@@ -22,6 +22,7 @@ use crate::{
     state::StateTable,
 };
 
+mod admission;
 mod curve;
 
 /// Maximum number of regions, of components, and of curve points in one spec.
@@ -64,15 +65,17 @@ pub struct Spec {
     pub grant: Option<SignedGrant>,
     /// Treatment of slow, late and returning receivers. With `None`, the nodes' own settings apply.
     pub delivery: Option<Delivery>,
-    /// The roles that need a permit. With `None`, no role does.
+    /// The audience of each role. With `None`, each is `any`.
     pub access: Option<Access>,
-    /// The nodes whose permits are void. The list is part of `[access]`, and needs that table.
+    /// The nodes that take no role, whatever their permits. The list is part of `[access]`, and needs that table.
     pub revoked: BTreeSet<NodeId>,
     /// The files of a hosted service. Its component is then the manifest's digest as a native
     /// program, which the signed form requires.
     pub content: Option<Box<Content>>,
     /// The replicated store. Released tools drop this table, so its absence changes no store.
     pub state: Option<Box<StateTable>>,
+    /// The ports for which `share` has asked for an audience, such as `80` and `53/udp`.
+    pub ports: BTreeSet<String>,
 }
 
 /// Communication pattern of an application.
@@ -156,36 +159,9 @@ impl Spec {
         self.delivery?.sender_copies
     }
 
-    /// Returns whether a node needs a permit for `role`.
-    pub fn requires(&self, role: PermitRole) -> bool {
-        self.access
-            .is_some_and(|access| access.allowed(role) == Allowed::Owner)
-    }
-
-    /// Returns whether clients need a permit to connect.
-    pub fn is_private(&self) -> bool {
-        self.access.is_some_and(|it| it.connect == Allowed::Owner)
-    }
-
-    /// Returns whether the owner lets `node` hold and serve the content.
-    pub fn may_be_hosted_by(&self, node: NodeId) -> bool {
-        let Some(content) = self.content.as_ref().filter(|_| !self.retired) else {
-            return false;
-        };
-        let permit = content.permit_of(node);
-        !self.revoked.contains(&node)
-            && (!self.requires(PermitRole::Serve)
-                || permit.is_some_and(|it| it.serial >= self.serial()))
-    }
-
     /// Returns whether frames carry their sender's signature.
     pub fn is_signed(&self) -> bool {
         self.delivery.is_some_and(|it| it.signed)
-    }
-
-    /// Returns the lowest serial that a valid permit can have.
-    pub fn serial(&self) -> u64 {
-        self.access.unwrap_or_default().serial
     }
 
     /// Returns the role of the members that send, and therefore of the root.
@@ -206,31 +182,9 @@ impl Spec {
         }
     }
 
-    /// Checks that the application's components need no permit. They could not get one, because the
-    /// market chooses their nodes.
-    ///
-    /// Errors: [`SpecError`], which names the key of `[access]`.
-    pub fn check_component_access(&self) -> Result<(), SpecError> {
-        let roles: &[PermitRole] = match self.kind {
-            _ if self.components.iter().all(|it| *it == Component::Relay) => &[],
-            _ if self.content.is_some() => &[],
-            AppKind::Service => &[PermitRole::Serve],
-            AppKind::MultiSender => &[PermitRole::Send, PermitRole::Receive],
-            AppKind::Multicast | AppKind::Unicast => &[PermitRole::Receive],
-        };
-        let problem = "must be \"any\": the components need this role, and the market chooses \
-                       their nodes, so they have no permits";
-        match roles.iter().find(|&&role| self.requires(role)) {
-            Some(role) => Err(SpecError::field(format!("access.{role}"), problem)),
-            None => Ok(()),
-        }
-    }
-
     /// Returns whether this could be a spec with a store, after an update has dropped `[state]`.
     pub fn may_hide_store(&self) -> bool {
-        let access = self.access.as_ref();
-        let is_served_by_owner = access.is_some_and(|access| access.serve == Allowed::Owner);
-        is_served_by_owner && self.state.is_none() && !self.retired
+        self.requires(PermitRole::Serve) && self.state.is_none() && !self.retired
     }
 
     /// Checks that `next` keeps the tables of this version. A table that is dropped by mistake
@@ -259,11 +213,10 @@ impl Spec {
             let problem = "cannot change after the first version; deploy under another name";
             return Err(SpecError::field("delivery.signed", problem));
         } else {
-            return Ok(());
+            return self.check_omissions(next);
         };
         let problem = format!(
-            "is missing, but version {} has this table; sign with a current opus-node, and write \
-             an empty {table} to return to the defaults",
+            "is missing, but version {} has this table; write {table} with the keys that you want",
             self.version
         );
         Err(SpecError::field(table, problem))
@@ -305,6 +258,7 @@ impl Spec {
             revoked: BTreeSet::new(),
             content: None,
             state: None,
+            ports: BTreeSet::new(),
         };
         spec.check()?;
         Ok(spec)
@@ -349,30 +303,6 @@ impl Spec {
     fn has_no_holder(&self) -> bool {
         let content = self.content.as_ref();
         self.requires(PermitRole::Serve) && content.is_some_and(|content| content.hosts.is_empty())
-    }
-
-    fn check_access(&self) -> Result<(), SpecError> {
-        if self.is_private() && self.kind != AppKind::Service {
-            return Err(SpecError::field(
-                "access.connect",
-                "needs kind = \"service\"",
-            ));
-        }
-        if self.is_private() && !self.requires(PermitRole::Serve) {
-            let problem = "needs serve = \"owner\", or any node could pose as the service";
-            return Err(SpecError::field("access.connect", problem));
-        }
-        if self.revoked.len() > REVOKED_MAX {
-            let problem = format!(
-                "may list at most {REVOKED_MAX} nodes; raise access.serial, which voids all \
-                 permits, and empty the list"
-            );
-            return Err(SpecError::field("access.revoked", problem));
-        }
-        if !self.revoked.is_empty() && self.access.is_none() {
-            return Err(SpecError::field("access.revoked", "needs [access]"));
-        }
-        Ok(())
     }
 
     fn check_sender_copies(&self) -> Result<(), SpecError> {

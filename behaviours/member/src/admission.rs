@@ -2,15 +2,18 @@
 
 mod doubt;
 mod statements;
+mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use opus_apps::{App, Permit, PermitRole, Proof, REVOKED_MAX, owner_of};
+use opus_apps::{App, Permit, PermitRole, REVOKED_MAX, owner_of};
 use opus_core::{Limits, Malformed, NodeId, codec};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+pub use self::view::CLAIMS_MAX;
 use crate::{
+    certificate::Certificate,
     charter::ClosedNetwork,
     guests::{GuestList, Invitation, InviteError, Ticket},
     roster::SignedRoster,
@@ -60,7 +63,7 @@ pub struct Admission {
     revision: u64,
     pub(crate) roster: SignedRoster,
     /// The certificates of peers that the roster lacked when they connected.
-    met: BTreeMap<NodeId, Proof>,
+    met: BTreeMap<NodeId, Certificate>,
     description: Option<SelfDescription>,
     /// The profiles that this run has signed.
     profiles: u32,
@@ -72,11 +75,14 @@ struct StoredAdmission {
     /// The nodes that a statement or any charter expels. A charter from the other side of a
     /// partition may lack some, and must not readmit them.
     expelled: BTreeSet<NodeId>,
-    certificate: Option<Proof>,
+    certificate: Option<Certificate>,
     joined_s: Option<u64>,
     guests: GuestList,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     doubt: Option<Doubt>,
+    /// See [`Admission::take_first_claims`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_claimed: bool,
 }
 
 /// What a node knew when it was restored, or set up in the place of a server.
@@ -255,7 +261,10 @@ impl Admission {
 
     /// Makes this node an inviter, which signs its own certificate. It must know a charter.
     pub fn appoint(&mut self, now_s: u64, permit: Permit) -> Result<(), AppointError> {
-        self.adopt(now_s, Proof::sign(permit, &self.me.0, &self.secret))?;
+        self.adopt(
+            now_s,
+            Certificate::sign(permit, self.me, false, &self.secret),
+        )?;
         self.announce_guests();
         Ok(())
     }
@@ -310,13 +319,19 @@ impl Admission {
 
     /// Returns the signer of this node's certificate.
     pub fn inviter(&self) -> Option<NodeId> {
-        Some(self.stored.certificate.as_ref()?.permit().claim().node)
+        Some(self.stored.certificate.as_ref()?.inviter())
     }
 
     /// Returns whether this member still has to exchange a new code for another certificate.
     pub fn is_renewing(&self) -> bool {
+        let is_guest = self
+            .stored
+            .certificate
+            .as_ref()
+            .is_some_and(Certificate::is_guest);
         let is_of_use = |ticket: Ticket| {
-            Some(ticket.inviter) != self.inviter() && !self.expelled().contains(&ticket.inviter)
+            (is_guest || Some(ticket.inviter) != self.inviter())
+                && !self.expelled().contains(&ticket.inviter)
         };
         // An inviter would lose its permit.
         self.membership() == Membership::Member
@@ -384,13 +399,13 @@ impl Admission {
         now_s: u64,
         peer: NodeId,
         secret: [u8; 16],
-    ) -> Result<Option<Proof>, Refusal> {
+    ) -> Result<Option<Certificate>, Refusal> {
         let inviter = self.me;
         self.check(peer, inviter)?;
         let permit = self.permit().ok_or(Refusal::Unknown)?.clone();
 
         let ticket = Ticket { inviter, secret };
-        if self.guests().guest(peer).is_none() {
+        if self.guests().needs_use(peer, &ticket) {
             if self.suspends(now_s, &ticket.id())? {
                 return Ok(None);
             }
@@ -401,10 +416,19 @@ impl Admission {
             self.revision += 1;
             self.announce_guests();
         }
-        Ok(Some(Proof::sign(permit, &peer.0, &self.secret)))
+        let is_guest = self
+            .guests()
+            .guest(peer)
+            .is_some_and(|known| known.is_guest);
+        Ok(Some(Certificate::sign(
+            permit,
+            peer,
+            is_guest,
+            &self.secret,
+        )))
     }
 
-    fn adopt(&mut self, now_s: u64, certificate: Proof) -> Result<(), AppointError> {
+    fn adopt(&mut self, now_s: u64, certificate: Certificate) -> Result<(), AppointError> {
         let signer = self.signer(self.me, &certificate);
         let signer = signer.filter(|it| !self.expelled().contains(it));
         let signer = signer.ok_or(AppointError)?;
@@ -415,7 +439,7 @@ impl Admission {
 
         // The earlier certificate serves again if the new inviter is expelled.
         let earlier = self.stored.certificate.replace(certificate);
-        if let Some(earlier) = earlier.filter(|earlier| earlier.permit().claim().node != signer) {
+        if let Some(earlier) = earlier.filter(|earlier| earlier.inviter() != signer) {
             self.state(self.me, Claim::Certificate(earlier));
         }
         Ok(())
@@ -446,14 +470,14 @@ impl Admission {
     }
 
     /// Returns the inviter that has signed `certificate` for `node`, even an expelled one.
-    fn signer(&self, node: NodeId, certificate: &Proof) -> Option<NodeId> {
+    fn signer(&self, node: NodeId, certificate: &Certificate) -> Option<NodeId> {
         let permit = certificate.permit();
         let inviter = permit.claim().node;
         let charter = self.charter.as_ref()?;
         permit
             .verify(charter, &self.network.name, inviter, PermitRole::Serve, 0)
             .ok()?;
-        certificate.covers(&node.0).then_some(inviter)
+        certificate.covers(node).then_some(inviter)
     }
 }
 

@@ -33,6 +33,9 @@ pub struct Invitation {
     /// The last valid second since the Unix epoch, by the inviter's clock.
     pub expires_s: u64,
     pub is_cancelled: bool,
+    /// Whether it admits guests instead of members.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_guest: bool,
 }
 
 /// A node that used a code.
@@ -44,6 +47,8 @@ pub struct Admitted {
     pub label: Option<String>,
     /// Seconds since the Unix epoch.
     pub joined_s: u64,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_guest: bool,
 }
 
 /// Codes and admitted nodes, oldest first.
@@ -163,7 +168,7 @@ impl GuestList {
     }
 
     /// Adds a node that this inviter admitted after the backup from which it runs.
-    pub(crate) fn recover(&mut self, node: NodeId, code: &str, joined_s: u64) {
+    pub(crate) fn recover(&mut self, node: NodeId, code: &str, joined_s: u64, is_guest: bool) {
         if self.guest(node).is_some() {
             return;
         }
@@ -179,6 +184,7 @@ impl GuestList {
                 invitation: code.to_owned(),
                 label,
                 joined_s,
+                is_guest,
             });
         }
     }
@@ -190,16 +196,21 @@ impl GuestList {
         uses.count() > 1 || open.any(|code| code.id() == id)
     }
 
-    /// Counts a use of `ticket`. An admitted node needs none: its certificate was lost.
+    /// Returns whether `ticket` would change anything for `node`. An admitted node has only lost its
+    /// certificate, unless it is a guest with the code of a member.
+    pub(crate) fn needs_use(&self, node: NodeId, ticket: &Ticket) -> bool {
+        let is_for_members = |code: &Invitation| code.digest == ticket.digest() && !code.is_guest;
+        self.guest(node)
+            .is_none_or(|known| known.is_guest && self.invitations.iter().any(is_for_members))
+    }
+
+    /// Counts a use of `ticket`, if it [needs one](Self::needs_use).
     pub(crate) fn redeem(
         &mut self,
         now_s: u64,
         node: NodeId,
         ticket: &Ticket,
     ) -> Result<(), Refusal> {
-        if self.guest(node).is_some() {
-            return Ok(());
-        }
         if self.is_full() {
             return Err(Refusal::Full);
         }
@@ -208,11 +219,13 @@ impl GuestList {
         let invitation = found.ok_or(Refusal::Unknown)?;
         invitation.check(now_s)?;
         invitation.uses_left -= 1;
+        self.admitted.retain(|earlier| earlier.node != node);
         self.admitted.push(Admitted {
             node,
             invitation: invitation.id(),
             label: invitation.label.clone(),
             joined_s: now_s,
+            is_guest: invitation.is_guest,
         });
         Ok(())
     }

@@ -9,7 +9,8 @@
 //! [`HelloReply`]. [`Admission`] makes all decisions. Its driver carries the messages, stores the
 //! state, and spreads the charter.
 //!
-//! All members also hold the *roster*: signed [`Statement`]s that name, renew and expel machines.
+//! All members also hold the *roster*: signed [`Statement`]s that name, group, renew and expel
+//! machines, and that bind the short names of applications.
 //! It only grows, so any two copies merge. [`RosterGossip`] spreads it, and finds out on demand
 //! which machines are online. A stored charter may list expelled nodes too, and they stay so.
 //!
@@ -18,6 +19,7 @@
 #![forbid(unsafe_code)]
 
 mod admission;
+mod certificate;
 mod charter;
 mod gossip;
 mod guests;
@@ -30,7 +32,8 @@ mod tests;
 mod wire;
 
 pub use self::{
-    admission::{Admission, AppointError, Membership},
+    admission::{Admission, AppointError, CLAIMS_MAX, Membership},
+    certificate::Certificate,
     charter::{ClosedNetwork, NetworkKey},
     gossip::{RosterCommand, RosterGossip, RosterMessage, SharedAdmission},
     guests::{ADMITTED_MAX, Admitted, GuestList, Invitation, InviteError, Ticket},

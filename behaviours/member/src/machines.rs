@@ -145,7 +145,7 @@ fn inviters_of(roster: &SignedRoster, node: NodeId) -> BTreeSet<NodeId> {
         if let Claim::Inviter(_) = statement.claim {
             inviters.insert(node);
         } else if let Claim::Certificate(certificate) = &statement.claim {
-            inviters.insert(certificate.permit().claim().node);
+            inviters.insert(certificate.inviter());
         } else if let Claim::Invited { inviter, .. } = statement.claim
             && has_code(statement)
         {

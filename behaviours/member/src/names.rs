@@ -23,6 +23,8 @@ pub enum NameError {
     Invisible,
     #[error("a name must not look like a peer id")]
     LikeId,
+    #[error("members, anyone, any, owner and all are reserved, and a comma separates names")]
+    Reserved,
 }
 
 /// A node that a text may select.
@@ -60,6 +62,15 @@ pub fn name_from(text: &str) -> Result<String, NameError> {
     } else {
         Ok(name)
     }
+}
+
+/// Like [`name_from`], for a name that is given now. An audience must be able to contain it.
+pub fn new_name(text: &str) -> Result<String, NameError> {
+    let name = name_from(text)?;
+    if name.contains(',') || opus_apps::RESERVED_NAMES.contains(&folded(&name).as_str()) {
+        return Err(NameError::Reserved);
+    }
+    Ok(name)
 }
 
 /// Returns the form in which two names are compared.

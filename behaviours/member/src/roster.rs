@@ -117,8 +117,11 @@ impl SignedRoster {
 
         // These rest on the replaced statement, and must stay behind its successor.
         if replaced.is_some() && key.kind < ClaimKind::Profile {
-            for kind in [ClaimKind::Profile, ClaimKind::Seen] {
-                if let Some(entry) = self.remove(StatementKey::plain(key.node, kind)) {
+            let resting = [ClaimKind::Profile, ClaimKind::Seen, ClaimKind::Named];
+            let keys = self.about(key.node).map(Statement::key);
+            let keys: Vec<_> = keys.filter(|key| resting.contains(&key.kind)).collect();
+            for key in keys {
+                if let Some(entry) = self.remove(key) {
                     self.append(entry.statement, entry.from);
                 }
             }
@@ -266,6 +269,7 @@ mod tests {
             name: Some(name.to_owned()),
             code: None,
             at_s,
+            is_guest: false,
         };
         Statement::unsigned(NODE, claim)
     }

@@ -1,12 +1,13 @@
 //! The entries of the roster: what each claims, and which key signs it.
 
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
-use opus_apps::{Permit, Proof};
-use opus_core::{Limits, Malformed, NodeId, codec};
+use opus_apps::{Permit, is_group_name, is_short_name};
+use opus_core::{Limits, Malformed, NodeId, OverlayId, codec};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
 
 use crate::{
+    certificate::Certificate,
     charter::{ClosedNetwork, NetworkKey},
     names,
 };
@@ -36,7 +37,7 @@ pub(crate) enum Claim {
     Inviter(Permit),
     /// A certificate of the node: a renewal, or one that no inviter has announced.
     #[serde(rename = "c")]
-    Certificate(Proof),
+    Certificate(Certificate),
     /// By an inviter: it has admitted the node with a code, or confirmed it without one.
     #[serde(rename = "v")]
     Invited {
@@ -48,6 +49,8 @@ pub(crate) enum Claim {
         code: Option<String>,
         #[serde(rename = "t")]
         at_s: u64,
+        #[serde(rename = "g", default, skip_serializing_if = "std::ops::Not::not")]
+        is_guest: bool,
     },
     /// By the node, an inviter: it has cancelled this code.
     #[serde(rename = "x")]
@@ -64,6 +67,50 @@ pub(crate) enum Claim {
     /// By the network key: lists omit the node until it states a later profile.
     #[serde(rename = "f")]
     Forgotten(u64),
+    /// By the network key: the node is in this group, or is not.
+    #[serde(rename = "g")]
+    Grouped {
+        #[serde(rename = "g")]
+        group: String,
+        #[serde(rename = "i")]
+        is_in: bool,
+        #[serde(rename = "t")]
+        at_s: u64,
+    },
+    /// By the network key: the first `uses` nodes that the node, an inviter, admits with this code
+    /// are in this group.
+    #[serde(rename = "k")]
+    CodeGroup {
+        #[serde(rename = "c")]
+        code: String,
+        #[serde(rename = "g")]
+        group: String,
+        #[serde(rename = "u")]
+        uses: u32,
+    },
+    /// By the node: it claims this short name for the application of this owner.
+    #[serde(rename = "n")]
+    Named {
+        #[serde(rename = "n")]
+        name: String,
+        #[serde(rename = "o")]
+        owner: ByteArray<32>,
+        #[serde(rename = "t")]
+        at_s: u64,
+    },
+    /// By the network key, which is also the node: this short name has this owner, or is free.
+    #[serde(rename = "a")]
+    Assigned {
+        #[serde(rename = "n")]
+        name: String,
+        #[serde(rename = "o")]
+        owner: Option<ByteArray<32>>,
+        #[serde(rename = "t")]
+        at_s: u64,
+    },
+    /// By the network key, which is also the node: the application of this overlay is retired.
+    #[serde(rename = "d")]
+    Retired(u64),
     /// By the network key.
     #[serde(rename = "e")]
     Expelled,
@@ -92,6 +139,11 @@ pub(crate) enum ClaimKind {
     Seen,
     Renamed,
     Forgotten,
+    Grouped,
+    CodeGroup,
+    Named,
+    Assigned,
+    Retired,
     Expelled,
 }
 
@@ -100,7 +152,7 @@ pub(crate) enum ClaimKind {
 pub(crate) struct StatementKey {
     pub(crate) node: NodeId,
     pub(crate) kind: ClaimKind,
-    /// The inviter or the code; otherwise zero.
+    /// The inviter, or a hash of the subject; otherwise zero.
     pub(crate) detail: [u8; 32],
 }
 
@@ -152,8 +204,14 @@ impl Statement {
                 return self.signature.is_none();
             }
             Claim::Invited { inviter, .. } => inviter.0,
-            Claim::CodeEnded(_) | Claim::Profile(..) => self.node.0,
-            Claim::Renamed(..) | Claim::Forgotten(_) | Claim::Expelled => network.key,
+            Claim::CodeEnded(_) | Claim::Profile(..) | Claim::Named { .. } => self.node.0,
+            Claim::Renamed(..)
+            | Claim::Forgotten(_)
+            | Claim::Grouped { .. }
+            | Claim::CodeGroup { .. }
+            | Claim::Assigned { .. }
+            | Claim::Retired(_)
+            | Claim::Expelled => network.key,
         };
 
         let (Some(signature), Ok(key)) = (&self.signature, VerifyingKey::from_bytes(&signer))
@@ -182,10 +240,14 @@ impl Statement {
                     && version.bytes().all(|byte| byte.is_ascii_graphic())
             }
             Claim::Renamed(name, _) => is_name(name),
+            Claim::Grouped { group, .. } => is_group_name(group),
+            Claim::CodeGroup { code, group, .. } => is_code(code) && is_group_name(group),
+            Claim::Named { name, .. } | Claim::Assigned { name, .. } => is_short_name(name),
             Claim::Inviter(_)
             | Claim::Certificate(_)
             | Claim::Seen(_)
             | Claim::Forgotten(_)
+            | Claim::Retired(_)
             | Claim::Expelled => true,
         };
         is_valid
@@ -194,15 +256,23 @@ impl Statement {
     }
 
     pub(crate) fn key(&self) -> StatementKey {
+        let hash = |subject: &str| blake3::hash(subject.as_bytes()).into();
         let (kind, detail) = match &self.claim {
             Claim::Inviter(_) => (ClaimKind::Inviter, [0; 32]),
-            Claim::Certificate(proof) => (ClaimKind::Certificate, proof.permit().claim().node.0),
+            Claim::Certificate(certificate) => (ClaimKind::Certificate, certificate.inviter().0),
             Claim::Invited { inviter, .. } => (ClaimKind::Invited, inviter.0),
-            Claim::CodeEnded(code) => (ClaimKind::CodeEnded, blake3::hash(code.as_bytes()).into()),
+            Claim::CodeEnded(code) => (ClaimKind::CodeEnded, hash(code)),
             Claim::Profile(..) => (ClaimKind::Profile, [0; 32]),
             Claim::Seen(_) => (ClaimKind::Seen, [0; 32]),
             Claim::Renamed(..) => (ClaimKind::Renamed, [0; 32]),
             Claim::Forgotten(_) => (ClaimKind::Forgotten, [0; 32]),
+            Claim::Grouped { group, .. } => (ClaimKind::Grouped, hash(group)),
+            Claim::CodeGroup { code, group, .. } => {
+                (ClaimKind::CodeGroup, hash(&format!("{code}{group}")))
+            }
+            Claim::Named { name, .. } => (ClaimKind::Named, hash(name)),
+            Claim::Assigned { name, .. } => (ClaimKind::Assigned, hash(name)),
+            Claim::Retired(overlay) => (ClaimKind::Retired, hash(&overlay.to_string())),
             Claim::Expelled => (ClaimKind::Expelled, [0; 32]),
         };
         StatementKey {
@@ -219,8 +289,32 @@ impl Statement {
             | Claim::Profile(_, at_s)
             | Claim::Seen(at_s)
             | Claim::Renamed(_, at_s)
+            | Claim::Grouped { at_s, .. }
+            | Claim::Named { at_s, .. }
+            | Claim::Assigned { at_s, .. }
             | Claim::Forgotten(at_s) => at_s,
-            Claim::Inviter(_) | Claim::Certificate(_) | Claim::CodeEnded(_) | Claim::Expelled => 0,
+            Claim::Inviter(_)
+            | Claim::Certificate(_)
+            | Claim::CodeEnded(_)
+            | Claim::CodeGroup { .. }
+            | Claim::Retired(_)
+            | Claim::Expelled => 0,
+        }
+    }
+
+    /// Returns the inviter by which it admits its node, and whether as a guest.
+    pub(crate) const fn admission(&self) -> Option<(NodeId, bool)> {
+        if let Claim::Inviter(_) = self.claim {
+            Some((self.node, false))
+        } else if let Claim::Certificate(certificate) = &self.claim {
+            Some((certificate.inviter(), certificate.is_guest()))
+        } else if let Claim::Invited {
+            inviter, is_guest, ..
+        } = self.claim
+        {
+            Some((inviter, is_guest))
+        } else {
+            None
         }
     }
 
@@ -261,6 +355,33 @@ impl NetworkKey {
     /// Signs the statement that takes `node` off the list, and frees its name.
     pub fn forget(&self, node: NodeId, at_s: u64) -> Statement {
         self.state(node, Claim::Forgotten(at_s))
+    }
+
+    /// Signs whether `node` is in `group`. The statement with the latest `at_s` applies.
+    pub fn set_group(&self, node: NodeId, group: &str, is_in: bool, at_s: u64) -> Statement {
+        let group = group.to_owned();
+        self.state(node, Claim::Grouped { group, is_in, at_s })
+    }
+
+    /// Signs that the `uses` machines which join with `ticket` are in `group`.
+    pub fn code_group(&self, ticket: &crate::Ticket, group: &str, uses: u32) -> Statement {
+        let (code, group) = (ticket.id(), group.to_owned());
+        self.state(ticket.inviter, Claim::CodeGroup { code, group, uses })
+    }
+
+    /// Signs that a short name means the application of `owner`, or is free again. This voids the
+    /// claims up to `at_s`.
+    pub fn assign(&self, name: &str, owner: Option<[u8; 32]>, at_s: u64) -> Statement {
+        let (name, owner) = (name.to_owned(), owner.map(ByteArray::from));
+        self.state(
+            NodeId(self.network.key),
+            Claim::Assigned { name, owner, at_s },
+        )
+    }
+
+    /// Signs the statement that retires an application for good, in place of its owner.
+    pub fn retirement(&self, app: OverlayId) -> Statement {
+        self.state(NodeId(self.network.key), Claim::Retired(app.0))
     }
 
     fn state(&self, node: NodeId, claim: Claim) -> Statement {
@@ -306,6 +427,7 @@ mod tests {
             name: Some("n".repeat(names::BYTES_MAX)),
             code: Some("a".repeat(CODE_BYTES)),
             at_s: u64::MAX,
+            is_guest: true,
         };
         let description = SelfDescription {
             host: Some("n".repeat(names::BYTES_MAX)),

@@ -3,7 +3,7 @@
 mod golden;
 mod roster;
 
-use opus_apps::{Proof, owner_of};
+use opus_apps::owner_of;
 use opus_core::NodeId;
 
 use super::*;
@@ -47,6 +47,7 @@ fn invite(at: &mut TestNode, secret: u8, uses_left: u32) -> Result<Ticket, Invit
         uses_left,
         expires_s: EXPIRY,
         is_cancelled: false,
+        is_guest: false,
     };
     at.1.invite(0, invitation).map(|()| ticket)
 }
@@ -134,8 +135,18 @@ fn rejects_copied_and_forged_certificates() {
     for certificate in [
         None,
         copied.certificate.clone(),
-        Some(Proof::sign(key().permit(id(1)), &id(3).0, &[2; 32])),
-        Some(Proof::sign(other_key.permit(id(3)), &id(3).0, &[3; 32])),
+        Some(Certificate::sign(
+            key().permit(id(1)),
+            id(3),
+            false,
+            &[2; 32],
+        )),
+        Some(Certificate::sign(
+            other_key.permit(id(3)),
+            id(3),
+            false,
+            &[3; 32],
+        )),
     ] {
         let hello = Hello {
             certificate,

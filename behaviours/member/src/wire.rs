@@ -3,10 +3,12 @@
 //! They are frozen, and may gain only optional fields. A closed network exchanges them before
 //! identify, which a node of another wire must reach to learn what to upgrade.
 
-use opus_apps::{Proof, SignedApp};
+use opus_apps::SignedApp;
 use opus_core::Limits;
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteArray, ByteBuf};
+
+use crate::certificate::Certificate;
 
 /// Bounds on a message: a charter, and room for a certificate and later fields.
 pub const LIMITS: Limits = Limits {
@@ -23,7 +25,7 @@ pub struct Hello {
     pub(crate) network: u64,
     /// Version of the sender's charter; 0 without one.
     pub(crate) version: u64,
-    pub(crate) certificate: Option<Proof>,
+    pub(crate) certificate: Option<Certificate>,
     /// Sent only to the inviter, which the transport has authenticated.
     pub(crate) ticket: Option<ByteArray<16>>,
 }
@@ -35,7 +37,7 @@ pub struct HelloReply {
     pub refusal: Option<Refusal>,
     /// The receiver's new certificate, for its ticket or from the roster. The sender must store
     /// its state before this leaves.
-    pub certificate: Option<Proof>,
+    pub certificate: Option<Certificate>,
     /// The sender's charter, if it is newer. Strangers do not get it.
     pub(crate) charter: Option<ByteBuf>,
     /// The encoded statement that expels the receiver or its inviter.

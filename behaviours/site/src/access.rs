@@ -1,6 +1,7 @@
-//! Permits: which node may take which role in an application with an `[access]` table.
+//! Which node may take which role in an application.
 //!
-//! Every node verifies for itself:
+//! A node that the role's audience includes needs no permit. If the audience is narrow, it still
+//! signs its root announcements and addresses. For all others, every node verifies for itself:
 //!
 //! | subject | evidence | without it |
 //! |---|---|---|
@@ -27,7 +28,7 @@ mod store;
 pub(crate) mod tests;
 mod wire;
 
-pub(crate) use self::permits::{Effect, Permits, RootReview};
+pub(crate) use self::permits::{Effect, Permits, RootReview, denial};
 pub use self::{
     exchange::{Command, Event, Exchange},
     permits::{Config, Input},

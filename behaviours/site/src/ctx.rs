@@ -303,6 +303,10 @@ impl Ctx {
         (self.counters.boots << SEQUENCE_SHIFT) | 1
     }
 
+    pub(crate) fn is_guest(&self, node: NodeId) -> bool {
+        self.directory.roster().guests.contains(&node)
+    }
+
     /// Returns whether the spec of `overlay` lets `node` send.
     pub(crate) fn may_send(&self, overlay: OverlayId, node: NodeId) -> bool {
         self.access.may_send(&self.directory, overlay, node)

@@ -113,7 +113,7 @@ impl Site {
                 }
             }
             Command::Directory(command) => {
-                if let Some(change) = sync::on_command(&mut self.ctx, now, command) {
+                for change in sync::on_command(&mut self.ctx, now, command) {
                     self.on_spec_change(now, change);
                 }
             }

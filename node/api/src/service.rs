@@ -286,6 +286,8 @@ async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
         }
         Request::NameList(_, reply) => reply.end(names::list(ctx).await),
         Request::NameSet(params, reply) => reply.end(names::set(ctx, params).await),
+        Request::NameCheck(params, reply) => reply.end(names::check(ctx, &params).await),
+        Request::AppPermit(params, reply) => reply.end(apps::permit(ctx, conn, params).await),
         Request::NameForget(params, reply) => reply.end(names::forget(ctx, params).await),
         Request::AppReport(params, reply) => {
             reply.end(routes::report(ctx, atts, served, conn, params).await);

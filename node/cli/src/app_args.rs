@@ -49,7 +49,7 @@ pub(super) enum AppCommand {
     Retire {
         /// Application, as name or name.owner
         app: String,
-        /// Key file of the owner [default: the one that share and deploy create]
+        /// Key file of the owner, or of the network if the owner's is lost [default: the one that share and deploy create]
         #[arg(long, value_name = "FILE")]
         key: Option<PathBuf>,
         /// Show the result without applying it
@@ -69,7 +69,9 @@ pub(super) enum AppCommand {
     Grant(GrantArgs),
     /// Print a permit that lets another node send, serve, receive, connect, read or write
     Permit(PermitArgs),
-    /// Void all permits of a node, and cut its connections
+    /// List or change the machines and groups that may use an application
+    Access(super::access::AccessChangeArgs),
+    /// Bar a node from every role, whatever its permits and groups, and cut its connections
     Revoke(RevokeArgs),
     /// Bar an application from this node, and delete its content and its store here
     Ban {
@@ -101,6 +103,12 @@ pub(super) struct SignedArgs {
     /// WebAssembly program to upload; other nodes fetch it from this one
     #[arg(long)]
     pub(super) program: Option<PathBuf>,
+    /// Key file of the owner [default: the one that share and deploy create, or one beside the file]
+    #[arg(long, value_name = "FILE")]
+    pub(super) key: Option<PathBuf>,
+    /// If the name has another owner, make a namesake that only its full name reaches
+    #[arg(long)]
+    pub(super) separate: bool,
     /// Show the result without applying it
     #[arg(long)]
     pub(super) dry_run: bool,

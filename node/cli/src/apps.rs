@@ -9,38 +9,37 @@ use std::{
 
 use data_encoding::BASE32_NOPAD;
 use opus_api::service::clock;
-use opus_apps::{
-    AppRef, GrantClaim, PeerName, PermitRole, SignedApp, SignedGrant, Spec, overlay_of,
-};
+use opus_apps::{AppRef, GrantClaim, SignedGrant, Spec, overlay_of};
 use opus_config::{identity::Identity, wall_clock::since_1970};
 use opus_ipc::{
     Raw,
-    client::Client,
-    message::{AppDeploy, AppLine, AppList, AppRetire, AppUpdate},
+    message::{AppLine, AppList, AppRetire},
 };
-use opus_text::file::{DOCUMENT_BYTES_MAX, read, read_document};
+use opus_member::NetworkKey;
 use serde_json::json;
 
 use super::{
-    app_args::{AppArgs, AppCommand, AppKind, GrantArgs, SignedArgs},
+    access,
+    app_args::{AppArgs, AppCommand, AppKind, GrantArgs},
     args::Global,
     components,
-    connect::{connect, network, spec_in, spec_of, view_of},
+    connect::{connect, network, spec_in, view_of},
     executor::blocking,
     exit::{Exit, Failure},
-    hosted, limit, market,
-    output::{Output, note, table, warn},
-    permit, show, state, tune,
-    versions::{current_spec, deployed, sign_next, try_to_catch_up, unreadable},
+    hosted, limit, market, name,
+    network_key::require_closed,
+    output::{Output, note, table},
+    permit, show, signed_spec, tune,
+    versions::{current_spec, deployed, sign_next, unreadable},
 };
 
 /// Runs a subcommand of `app`.
 pub(super) fn app(global: &Global, args: &AppArgs, output: &mut Output) -> Result<Exit, Failure> {
     match &args.command {
         AppCommand::Init { file, kind, name } => init(file, *kind, name.as_deref(), output),
-        AppCommand::Sign { file, key, out } => sign(global, file, key, out, output),
-        AppCommand::Deploy(args) => blocking(deploy(global, args, output)),
-        AppCommand::Update(args) => blocking(update(global, args, output)),
+        AppCommand::Sign { file, key, out } => signed_spec::sign(global, file, key, out, output),
+        AppCommand::Deploy(args) => blocking(signed_spec::deploy(global, args, false, output)),
+        AppCommand::Update(args) => blocking(signed_spec::deploy(global, args, true, output)),
         AppCommand::Tune(args) => blocking(tune::tune(global, args, output)),
         AppCommand::Retire { app, key, dry_run } => {
             let key = super::owner::key_or_default(key.as_deref())?;
@@ -51,6 +50,7 @@ pub(super) fn app(global: &Global, args: &AppArgs, output: &mut Output) -> Resul
         AppCommand::List => blocking(list(global, output)),
         AppCommand::Grant(args) => grant(global, args, output),
         AppCommand::Permit(args) => permit::permit(global, args, output),
+        AppCommand::Access(args) => blocking(access::access(global, args, output)),
         AppCommand::Revoke(args) => blocking(permit::revoke(global, args, output)),
         AppCommand::Ban { app } => blocking(limit::ban(global, app, true, output)),
         AppCommand::Unban { app } => blocking(limit::ban(global, app, false, output)),
@@ -89,6 +89,17 @@ fn init(
 }
 
 fn template(name: &str, kind: AppKind) -> String {
+    let senders = match kind {
+        AppKind::Multicast | AppKind::Unicast => {
+            "# send = \"owner\"  # publishers\n# receive = \"any\"  # subscribers; any: all but guests"
+        }
+        AppKind::MultiSender => {
+            "# send = \"any\"  # publishers; any: all but guests\n# receive = \"any\"  # subscribers"
+        }
+        AppKind::Service => {
+            "# serve = \"owner\"  # replicas\n# connect = \"any\"  # clients; any: all but guests"
+        }
+    };
     let kind = match kind {
         AppKind::Multicast => "multicast",
         AppKind::MultiSender => "multi-sender",
@@ -113,61 +124,13 @@ deadline_ms = 1000  # older frames are dropped, if reliability is below 1.0
 # keep_kib = 8192  # latest frames, kept for late and returning receivers; 0 below reliability 1.0
 # keep_s = 60  # how long they are kept, even after the sender has ended
 
-# Roles that need a permit from `opus-node app permit`. Without this table, all are "any".
+# Who may take each role: machines, groups, "members", "anyone" or "owner", with commas between.
+# Version 1 gets these values, and later versions keep the ones in force.
 # [access]
-# send = "owner"  # publishers: "owner" requires a permit, "any" does not
-# serve = "owner"  # replicas of a service
-# receive = "any"  # subscribers; "owner" does not make frames secret, so seal confidential ones
-# connect = "any"  # clients of a service; "owner" makes it private, and needs serve = "owner"
+{senders}
 # serial = 1  # raise it to revoke all earlier permits
-# revoked = []  # peer ids whose permits are void; `opus-node app revoke` adds one
 "#
     )
-}
-
-/// Validates a spec and signs it for the network. Works offline.
-fn sign(
-    global: &Global,
-    file: &Path,
-    key: &Path,
-    out: &Path,
-    output: &mut Output,
-) -> Result<Exit, Failure> {
-    let text = read_document(file).map_err(Failure::cannot("read", file))?;
-    let refused =
-        |error: opus_apps::SpecError| Failure::failed(format!("{}: {error}", file.display()));
-    let mut spec = Spec::from_toml(&text).map_err(refused)?;
-    spec.add_default_delivery();
-    spec.check_component_access().map_err(refused)?;
-    if let Some(gap) = access_gap(&spec) {
-        warn(gap);
-    }
-    let owner = Identity::load(key)?;
-    let network = network(global)?;
-    let signed = SignedApp::sign(&spec, &network, owner.secret()).map_err(refused)?;
-    fs::write(out, signed.encode()).map_err(Failure::cannot("write", out))?;
-    let app = AppRef::new(&spec.name, *signed.owner()).to_string();
-    let version = spec.version;
-    let document = json!({"app": app, "version": version, "network": network, "file": out});
-    output.done(&document, |to| {
-        let shown = out.display();
-        writeln!(to, "{app}  version {version}  network {network}")?;
-        writeln!(to, "  next: opus-node app deploy {shown}")
-    })
-}
-
-/// Describes a restriction in `[access]` that protects less than it appears to.
-fn access_gap(spec: &Spec) -> Option<&'static str> {
-    let [send, serve, receive] = PermitRole::ALL.map(|role| spec.requires(role));
-    if spec.sending_role() == PermitRole::Send {
-        (receive && !send && spec.has_many_senders()).then_some(
-            "every node may join as a sender and then gets all frames; set access.send = \"owner\"",
-        )
-    } else if receive && !spec.is_private() {
-        Some("access.receive does not restrict the clients of a service; access.connect does")
-    } else {
-        (send && !serve).then_some("every node may add a replica; set access.serve = \"owner\"")
-    }
 }
 
 /// Signs a grant for an application. Works offline.
@@ -209,57 +172,6 @@ fn grant(global: &Global, args: &GrantArgs, output: &mut Output) -> Result<Exit,
     })
 }
 
-async fn deploy(global: &Global, args: &SignedArgs, output: &mut Output) -> Result<Exit, Failure> {
-    let params = AppDeploy {
-        signed: signed(&args.file)?,
-        dry_run: args.dry_run.then_some(true),
-    };
-    let client = connect(global).await?;
-    compare_with_current(&client, &params.signed).await;
-    components::upload_program(&client, args, &params.signed).await?;
-    let reply = client.call(&params).await?;
-    deployed(&client, &params.signed, &reply, args.dry_run, output).await
-}
-
-async fn update(global: &Global, args: &SignedArgs, output: &mut Output) -> Result<Exit, Failure> {
-    let params = AppUpdate {
-        signed: signed(&args.file)?,
-        dry_run: args.dry_run.then_some(true),
-    };
-    let client = connect(global).await?;
-    compare_with_current(&client, &params.signed).await;
-    components::upload_program(&client, args, &params.signed).await?;
-    let reply = client.call(&params).await?;
-    deployed(&client, &params.signed, &reply, args.dry_run, output).await
-}
-
-/// Has the node fetch the current spec, so that it refuses an old version. Warns if `signed` undoes
-/// `share --private` or `app revoke`, which change no spec file.
-async fn compare_with_current(client: &Client, signed: &[u8]) {
-    let network = client.welcome().network;
-    let new = SignedApp::decode(signed)
-        .ok()
-        .and_then(|it| it.verify(&network).ok());
-    let Some(new) = new else { return };
-    try_to_catch_up(client, &new.app.to_string()).await;
-
-    if let Some(old) = spec_of(client, &new.app.to_string()).await
-        && old.version < new.spec.version
-    {
-        if old.is_private() && !new.spec.is_private() {
-            warn("this version opens a private service to every node; it lacks access.connect");
-        }
-        state::warn_of_update(&old, &new.spec);
-        let restored = old.revoked.difference(&new.spec.revoked);
-        for &node in restored.filter(|_| new.spec.serial() <= old.serial()) {
-            let node = PeerName(node);
-            warn(&format!(
-                "{node} is missing in access.revoked, so its permits are valid again"
-            ));
-        }
-    }
-}
-
 /// Deploys the next version of the current spec, marked as retired.
 async fn retire(
     global: &Global,
@@ -270,6 +182,11 @@ async fn retire(
 ) -> Result<Exit, Failure> {
     let owner = Identity::load(key)?;
     let client = connect(global).await?;
+    if require_closed(&client).await == Ok(*owner.public()) {
+        let key = NetworkKey::new(&client.welcome().network, *owner.secret());
+        return name::retire(&client, app, &key, dry_run, output).await;
+    }
+
     let mut spec = current_spec(&client, app, &owner, key).await?;
     let has_store = spec.state.is_some() && !spec.retired;
     spec.retired = true;
@@ -350,16 +267,6 @@ fn kind_name(kind: opus_ipc::message::Kind) -> &'static str {
     }
 }
 
-fn signed(file: &Path) -> Result<Vec<u8>, Failure> {
-    let bytes = read(file, DOCUMENT_BYTES_MAX).map_err(Failure::cannot("read", file))?;
-    // Validate here, where the error can name the file.
-    SignedApp::decode(&bytes).map_err(|error| {
-        let message = format!("{} is not a signed spec: {error}", file.display());
-        Failure::failed(message).help("opus-node app sign SPEC --key owner.key --out FILE")
-    })?;
-    Ok(bytes)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -386,7 +293,8 @@ mod tests {
         let enabled = Spec::from_toml(&enabled.join("\n")).unwrap();
         let mut signed = Spec::from_toml(&text).unwrap();
         signed.add_default_delivery();
+        signed.add_first_defaults(false);
         assert_eq!(enabled.delivery, signed.delivery);
-        assert!(enabled.requires(PermitRole::Send) && signed.access.is_none());
+        assert_eq!(enabled.lines_for(&signed), "");
     }
 }

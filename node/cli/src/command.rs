@@ -62,6 +62,8 @@ pub(super) enum Command {
     Invite(InviteArgs),
     /// List, rename or confirm the machines of a closed network
     Members(MembersArgs),
+    /// List the groups of a closed network, or change their machines
+    Group(super::group::GroupArgs),
     /// Remove nodes from a closed network
     Expel(ExpelArgs),
     /// Take this node out of its network, and stop it
@@ -104,7 +106,7 @@ pub(super) enum Command {
     Secret(SecretArgs),
     /// Create, sign, deploy and inspect applications
     App(AppArgs),
-    /// List, pin or forget the short names of applications
+    /// List the short names of applications, pin one here, or give it to another owner
     Name(NameArgs),
     /// Offer a local server to the network as a service
     Share(ShareArgs),
@@ -140,6 +142,28 @@ pub(super) enum Command {
         /// Target shell
         shell: clap_complete::Shell,
     },
+}
+
+impl Command {
+    /// Whether its text shows names in place of keys. That of the others contains users' data, or
+    /// is about the keys themselves.
+    pub(super) const fn shows_names(&self) -> bool {
+        if let Self::State(args) = self {
+            return args.is_about_hosts();
+        }
+        !matches!(
+            self,
+            Self::Run(_)
+                | Self::Create(_)
+                | Self::Join(_)
+                | Self::Invite(_)
+                | Self::Id(_)
+                | Self::Config(_)
+                | Self::Secret(_)
+                | Self::Name(_)
+                | Self::Call(_)
+        )
+    }
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use clap::Args;
 use data_encoding::HEXLOWER;
+use opus_api::page::words;
 use opus_apps::{Component, SignedApp, Spec};
 use opus_fetch::Digest;
 use opus_ipc::{
@@ -121,18 +122,27 @@ pub(super) async fn logs(
     let mut items = client.watch(&params).await?;
     while let Some(item) = items.next().await {
         let item = item?;
-        output.item(&item, |to| match &item {
-            LogItem::Line(line) if line.at != own => {
-                // All peer ids begin alike.
-                let node = line
-                    .at
-                    .get(line.at.len().saturating_sub(6)..)
-                    .unwrap_or_default();
-                writeln!(to, "[..{node}] {}", line.line)
+        let text = match &item {
+            _ if output.is_json() => {
+                output.item(&item, |_| Ok(()))?;
+                continue;
             }
-            LogItem::Line(line) => writeln!(to, "{}", line.line),
-            LogItem::Lost(n) => writeln!(to, "..     {n} lines skipped"),
-        })?;
+            LogItem::Line(line) if line.at != own => {
+                let node = super::naming::shown(&line.at);
+                let node = if node == line.at {
+                    words::short_id(&node)
+                } else {
+                    &node
+                };
+                format!("[{node}] {}\n", line.line)
+            }
+            LogItem::Line(line) => format!("{}\n", line.line),
+            LogItem::Lost(n) => format!("..     {n} lines skipped\n"),
+        };
+
+        // The component's own text keeps its ids.
+        output.bytes(text.as_bytes())?;
+        output.flush()?;
     }
     Ok(Exit::Done)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use opus_apps::{Spec, SpecError};
 use opus_core::codec;
 use opus_ipc::{
-    client::{CallError, Client},
+    client::{self, CallError, Client},
     message::{AppShow, AppView},
 };
 
@@ -13,6 +13,7 @@ use super::{
     args::Global,
     exit::{Exit, Failure},
     find::{self, SocketSearch},
+    naming,
 };
 
 /// Connects to the node that the options select. Fails at once if it is not running, or is older
@@ -25,7 +26,7 @@ pub(super) async fn connect(global: &Global) -> Result<Client, Failure> {
 pub(super) async fn connect_any_version(global: &Global) -> Result<Client, Failure> {
     let mut config = find::client_config(Duration::ZERO);
     config.any_version = true;
-    SocketSearch::new(global)?.connect(&config).await
+    connect_by(global, &config).await
 }
 
 /// Like [`connect`], but the client retries for `patience` if the node goes away later.
@@ -34,7 +35,13 @@ pub(super) async fn connect_with_retry(
     patience: Duration,
 ) -> Result<Client, Failure> {
     let config = find::client_config(patience);
-    SocketSearch::new(global)?.connect(&config).await
+    connect_by(global, &config).await
+}
+
+async fn connect_by(global: &Global, config: &client::Config) -> Result<Client, Failure> {
+    let client = SocketSearch::new(global)?.connect(config).await?;
+    naming::learn(&client).await;
+    Ok(client)
 }
 
 /// The node's view of `app`.

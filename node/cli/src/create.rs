@@ -4,7 +4,7 @@ use std::path::Path;
 
 use opus_config::{Config, Sources};
 use opus_daemon::{
-    StartedBy,
+    StartedBy, first_name,
     invite::{Access, Invite, InviteLock, JOINED_FILE, addresses::PublicAddress},
 };
 use opus_ipc::{
@@ -19,6 +19,7 @@ use super::{
     executor::blocking,
     exit::{Exit, Failure},
     join,
+    members::{find_machine, next_time},
     network_key::NetworkKeyArg,
     output::note,
     run,
@@ -33,6 +34,9 @@ pub(super) struct CreateArgs {
     /// Put this DNS name into all codes, so that the server can move; NAME or NAME:PORT
     #[arg(long, value_name = "NAME")]
     address: Option<PublicAddress>,
+    /// The name of this machine [default: its host name]
+    #[arg(long, value_name = "NAME", value_parser = opus_member::names::new_name)]
+    label: Option<String>,
     #[command(flatten)]
     service: ServiceChoice,
     #[command(flatten)]
@@ -86,7 +90,11 @@ pub(super) fn create(global: &Global, args: &CreateArgs) -> Result<Exit, Failure
     run::run(
         global,
         &args.run,
-        StartedBy::Create { key, is_key_old },
+        StartedBy::Create {
+            key,
+            is_key_old,
+            label: args.label.clone(),
+        },
         lock,
     )
 }
@@ -114,7 +122,20 @@ fn create_service(installer: &Installer, args: &CreateArgs) -> Result<Exit, Fail
             permit: Some(founding.key.permit(client.welcome().id).encode()),
             ..NetworkUpdate::default()
         };
-        Ok(client.update_network(&update).await?)
+        client.update_network(&update).await?;
+
+        let machines = client.machines(false).await?.machines;
+        let own = find_machine(&client, &client.welcome().node, &machines).await?;
+        let mut amend = NetworkAmend::default();
+        if let Some(name) = first_name(args.label.as_deref(), own.name.is_some()) {
+            amend.push(
+                founding
+                    .key
+                    .rename(client.welcome().id, name, next_time(own))
+                    .encode(),
+            );
+        }
+        Ok(client.amend_network(&amend).await?)
     })?;
 
     note(CLOSED);

@@ -10,8 +10,8 @@ pub(super) mod warnings;
 use std::{collections::BTreeSet, path::PathBuf};
 
 use opus_apps::{
-    Access, Allowed, AppKind, AppRef, COPIES_MAX, Content, ContentKind, PeerName, Release, Rollout,
-    Spec,
+    Access, AppKind, AppRef, Audience, COPIES_MAX, Content, ContentKind, PeerName, Release,
+    Rollout, Spec,
 };
 use opus_content::{Package, PackageOptions, UploadError, set_release, upload};
 use opus_ipc::{
@@ -20,9 +20,13 @@ use opus_ipc::{
 };
 
 use self::{allow::AllowedServer, earlier::EarlierState, holders::permit_holders};
-pub(super) use self::{holders::permit_store_holders, spread::Spread};
+pub(super) use self::{
+    holders::{permit_store_holders, renew_holders},
+    spread::Spread,
+};
 use super::{
     args::Global,
+    audience::AudienceArgs,
     connect::{connect, spec_of},
     exit::{Exit, Failure},
     output::{Output, note, warn},
@@ -62,11 +66,13 @@ pub(super) struct DeployArgs {
     /// Set a variable for a component; every node can read it
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_variable)]
     env: Vec<(String, String)>,
-    /// Admit only clients with a permit, and only hosts that this command names
-    #[arg(long)]
+    #[command(flatten)]
+    audience: AudienceArgs,
+    /// Admit only the owner, until `app access` adds others. A narrow audience stays as it is
+    #[arg(long, conflicts_with = "to")]
     private: bool,
-    /// Node that may hold a private service, or that keeps the store; may be repeated [default: as
-    /// before; at first this node with --state, and else the first willing ones]
+    /// Node that may hold the content, or that keeps the store; may be repeated [default: as before;
+    /// at first this node with a narrow audience or --state, and else any willing ones]
     #[arg(long, value_name = "PEER")]
     host: Vec<String>,
     /// Give the component a replicated store, which its hosts can read and forge. Updates keep it
@@ -92,6 +98,8 @@ struct Deployment<'a> {
     before: EarlierState,
     /// The nodes of `--host`.
     hosts: Vec<PeerName>,
+    /// The audience of `--to`.
+    users: Option<Audience>,
     /// The servers of `--allow`, if it is given.
     allow: Option<Vec<String>>,
     store: Option<StoreChange<'a>>,
@@ -106,10 +114,12 @@ pub(super) async fn deploy(
     let package = args.package()?;
     let client = connect(global).await?;
     let hosts = super::identify::find_grantees(&client, &args.host).await?;
+    let users = args.audience.resolve(&client).await?;
     let owner = match package {
         Some(_) => Owner::open(args.key.as_deref())?,
         None => Owner::load(&super::owner::key_or_default(args.key.as_deref())?)?,
     };
+    let owner = owner.separate(args.audience.separate);
     let name = owner.app(&args.name)?;
 
     catch_up(&client, &name.to_string()).await?;
@@ -118,14 +128,10 @@ pub(super) async fn deploy(
     let store = args
         .store_change(&client, &owner, &mut known, &hosts)
         .await?;
-    let is_private = known.as_ref().is_some_and(Spec::is_private);
-    if !args.host.is_empty() && !args.private && !is_private && store.is_none() {
-        return Err(Failure::usage("--host needs --private or --state"));
-    }
     match &known {
         _ if args.rollback => {}
         Some(known) => warnings::of_dropped_options(known, &args.options()),
-        None => warnings::of_namesake(&client, &name).await?,
+        None => owner.check_new_name(&client, &name).await?,
     }
 
     if package.is_none() {
@@ -137,13 +143,13 @@ pub(super) async fn deploy(
         client: &client,
         owner: &owner,
         release,
-        picks_hosts: args.private && args.host.is_empty() && !is_private && store.is_none(),
     };
     let deployment = Deployment {
         args,
         spread,
         before,
         hosts,
+        users,
         allow,
         store,
     };
@@ -338,7 +344,7 @@ impl Deployment<'_> {
 
         // As with `share`, a retired private service stays private. It also keeps its hosts.
         if let Some(private) = known.filter(|spec| spec.is_private()) {
-            spec.access = private.access;
+            spec.access.clone_from(&private.access);
             let node = PeerName(self.spread.client.welcome().id);
             let content = set_release(&mut spec, self.spread.release, node, Rollout::Complete);
             if let Some(earlier) = &private.content {
@@ -376,10 +382,13 @@ impl Deployment<'_> {
         if hosts.is_empty() && content.copies > 0 {
             hosts.extend(content.hosts.iter().map(|host| host.node));
         }
-        if self.args.private {
-            let access = spec.access.get_or_insert(Access::OWNER_ONLY);
-            access.serve = Allowed::Owner;
-            access.connect = Allowed::Owner;
+        if let Some(users) = &self.users {
+            spec.set_users(users.clone());
+        } else if self.args.private && !spec.is_private() {
+            spec.set_users(Audience::OWNER);
+        }
+        if !self.hosts.is_empty() {
+            spec.access.get_or_insert(Access::OWNER_ONLY).serve = Audience::OWNER;
         }
 
         match &self.store {
@@ -442,7 +451,6 @@ impl Deployment<'_> {
                         // The earlier origin may have the only copy.
                         if let Some(earlier) = self.before.content_with(previous)
                             && self.args.host.is_empty()
-                            && !self.spread.picks_hosts
                         {
                             content.node = earlier.node;
                             content.hosts.clone_from(&earlier.hosts);

@@ -20,7 +20,7 @@ const GROUPS: &[Group] = &[
     },
     Group {
         heading: "Manage members",
-        commands: &["invite", "members", "expel"],
+        commands: &["invite", "members", "group", "expel"],
     },
     Group {
         heading: "Keep a node safe",

@@ -15,11 +15,12 @@ use opus_ipc::{
     client::{CallError, Client},
     message::{Code, NodeConfig, NodePeers},
 };
-use opus_member::names::ID_PREFIX;
+use opus_member::names::{ID_LETTERS, ID_PREFIX, is_short_id};
 use serde_json::json;
 
 use super::{
     args::{Global, IdArgs, IdCommand},
+    audience::Population,
     connect::{connect, is_for_next_start, names_node},
     executor::blocking,
     exit::{Exit, Failure},
@@ -61,21 +62,27 @@ pub(super) async fn find_node(
         }
         Err(error) => return Err(error.into()),
     };
-    if grants {
-        // Any node can generate keys until its id matches a shortened one.
+    // Any node can generate keys until its id matches a shortened one.
+    if grants && is_short_id(text, node, ID_LETTERS) {
         note(&format!("{text} is {}", PeerName(node)));
     }
     Ok(node)
 }
 
-/// [`find_node`] for each of `texts`, which get a right.
+/// [`find_node`] for each of `texts`, which will work for the user. Errors: one is a guest.
 pub(super) async fn find_grantees(
     client: &Client,
     texts: &[String],
 ) -> Result<Vec<PeerName>, Failure> {
     let mut nodes = Vec::new();
     for text in texts {
-        nodes.push(PeerName(find_node(client, text, true).await?));
+        let node = find_node(client, text, true).await?;
+        if Population::read(client).await?.view.guests.contains(&node) {
+            return Err(Failure::usage(format!(
+                "{text} is a guest, which holds and forwards nothing"
+            )));
+        }
+        nodes.push(PeerName(node));
     }
     Ok(nodes)
 }

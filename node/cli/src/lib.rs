@@ -5,9 +5,11 @@
 //! document, and returns an `exit::Exit`. Subcommands use only the public socket API, so programs
 //! can obtain everything that they show.
 
+mod access;
 mod app_args;
 mod apps;
 mod args;
+mod audience;
 mod backup;
 mod bridge;
 mod call;
@@ -26,6 +28,7 @@ mod expel;
 mod find;
 mod forward;
 mod gateway;
+mod group;
 mod help;
 mod hosted;
 mod identify;
@@ -37,6 +40,7 @@ mod limit;
 mod market;
 mod members;
 mod name;
+mod naming;
 mod network_key;
 mod output;
 mod overlays;
@@ -54,7 +58,9 @@ mod session;
 mod share;
 mod shares;
 mod show;
+mod signed_spec;
 mod slowed;
+mod source;
 mod sources;
 mod state;
 mod status;
@@ -100,6 +106,9 @@ pub fn main() -> ExitCode {
         Err(error) => return report_parse_error(&error),
     };
 
+    if !cli.global.json && cli.command.shows_names() {
+        naming::enable();
+    }
     let mut output = Output::new(cli.global.json, Box::new(std::io::stdout()));
     let done = dispatch(&cli, &mut output).and_then(|exit| {
         output.flush()?;
@@ -109,7 +118,8 @@ pub fn main() -> ExitCode {
         Ok(exit) => exit.into(),
         Err(failure) => {
             let fields = json!({"message": failure.message, "help": failure.help});
-            write_stderr(Level::ERROR, &format!("opus-node: {failure}"), &fields);
+            let line = format!("opus-node: {failure}");
+            write_stderr(Level::ERROR, &naming::shown(&line), &fields);
             failure.exit.into()
         }
     };
@@ -167,6 +177,7 @@ fn dispatch(cli: &Cli, output: &mut Output) -> Result<Exit, Failure> {
         Command::Join(args) => invite::join(global, args),
         Command::Invite(args) => blocking(invite::invite(global, args, output)),
         Command::Members(args) => blocking(members::members(global, args, output)),
+        Command::Group(args) => blocking(group::group(global, args, output)),
         Command::Expel(args) => blocking(expel::expel(global, args, output)),
         Command::Leave => leave::leave(global, output),
         Command::Backup(args) => backup::backup(global, args, output),

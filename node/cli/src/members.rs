@@ -11,7 +11,7 @@ use opus_config::wall_clock::since_1970;
 use opus_ipc::{
     client::Client,
     message::{
-        NodePeers,
+        NameCheck, NodePeers,
         machines::{MachineLine, MachineList, NetworkAmend},
         network::{NetworkUpdate, NetworkView},
     },
@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     args::Global,
+    audience::Population,
     connect::connect,
     exit::{Exit, Failure},
     identify::{find_node, parse_node},
@@ -49,7 +50,7 @@ enum MembersCommand {
         /// Its name or peer id
         peer: String,
         /// The new name
-        #[arg(value_name = "NAME", value_parser = names::name_from)]
+        #[arg(value_name = "NAME", value_parser = names::new_name)]
         new: String,
         #[command(flatten)]
         key: NetworkKeyArg,
@@ -99,16 +100,48 @@ pub(super) async fn members(
 /// The current machine that has this name.
 pub(super) fn bearer_of<'a>(name: &str, machines: &'a [MachineLine]) -> Option<&'a MachineLine> {
     machines.iter().find(|machine| {
-        let is_current =
-            !machine.forgotten && !["left", "expelled"].contains(&machine.state.as_str());
-        is_current && machine.name.as_deref().map(names::folded) == Some(names::folded(name))
+        machine.is_current()
+            && machine.name.as_deref().map(names::folded) == Some(names::folded(name))
     })
+}
+
+/// Errors: `name` belongs to a group, or to an application that the machine `peer` would displace.
+/// A replacement takes over the name of its predecessor's application.
+pub(super) async fn check_machine_name(
+    client: &Client,
+    name: &str,
+    peer: Option<&str>,
+) -> Result<(), Failure> {
+    let (name, population) = (names::folded(name), Population::read(client).await?);
+    let was_borne =
+        |machine: &MachineLine| machine.name.as_deref().map(names::folded).as_ref() == Some(&name);
+    let apps = client.names().await?;
+    let mut displaces = false;
+    if let Some(line) = apps
+        .into_iter()
+        .find(|line| line.name == name && !line.retired)
+    {
+        let claimant = client.call(&NameCheck { app: line.app }).await?.claimant;
+        let is_own = peer.is_some() && claimant.as_deref() == peer;
+        displaces = !is_own && !population.machines.iter().any(was_borne);
+    }
+
+    let bearer = if population.view.has_group(&name) {
+        "a group"
+    } else if displaces {
+        "an application"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::failed(format!("{name} is the name of {bearer}")).unchanged().help(format!(
+        "choose another name; or free an application's: opus-node name {name} --forget --key NETWORK_KEY"
+    )))
 }
 
 /// A machine's name and id, for messages.
 pub(super) fn mention(machine: &MachineLine) -> String {
     match &machine.name {
-        Some(name) => format!("{name} ({})", machine.peer),
+        Some(name) => format!("{name} ({})", words::short_id(&machine.peer)),
         None => machine.peer.clone(),
     }
 }
@@ -171,6 +204,7 @@ async fn rename(
         let message = format!("{} has that name", mention(bearer));
         return Err(Failure::failed(message).help("rename or forget that machine first"));
     }
+    check_machine_name(client, name, Some(&machine.peer)).await?;
     let mut ids = machines.iter().flat_map(|other| parse_node(&other.peer));
     if ids.any(|node| names::is_short_id(name, node, names::ID_LETTERS)) {
         return Err(Failure::usage(names::NameError::LikeId.to_string()));
@@ -271,6 +305,17 @@ async fn confirm(
     let mut amend = NetworkAmend::default();
     amend.confirm = chosen.iter().map(|machine| machine.peer.clone()).collect();
     client.amend_network(&amend).await?;
+    // The groups that a code has given end with its inviter.
+    for machine in chosen.iter().filter(|machine| !machine.groups.is_empty()) {
+        let (node, mut groups) = (parse_node(&machine.peer)?, NetworkAmend::default());
+        for group in &machine.groups {
+            groups.push(
+                key.set_group(node, group, true, next_time(machine))
+                    .encode(),
+            );
+        }
+        client.amend_network(&groups).await?;
+    }
 
     output.done(&json!({"confirmed": amend.confirm}), |to| {
         writeln!(to, "confirmed {}", count(chosen.len() as u64, "member"))
@@ -305,7 +350,7 @@ pub(super) fn uninformed() -> Failure {
     Failure::new(Exit::TimedOut, message).help("start a member, or run this at one with --key FILE")
 }
 
-async fn find_machine<'a>(
+pub(super) async fn find_machine<'a>(
     client: &Client,
     text: &str,
     machines: &'a [MachineLine],
@@ -318,7 +363,7 @@ async fn find_machine<'a>(
 }
 
 /// A time that is later than all statements about `machine`, whatever their signers' clocks.
-fn next_time(machine: &MachineLine) -> u64 {
+pub(super) fn next_time(machine: &MachineLine) -> u64 {
     since_1970()
         .as_secs()
         .max(machine.changed.saturating_add(1))
@@ -343,6 +388,7 @@ fn document(view: &NetworkView, machines: &[MachineLine]) -> Value {
             "online": machine.online, "last_seen": machine.last_seen, "path": machine.path,
             "version": machine.version, "older": machine.older, "newer": machine.newer,
             "locked_out": machine.state == "locked_out", "inviters": machine.inviters,
+            "guest": machine.guest, "groups": machine.groups,
         })
     });
     let expelled = machines
@@ -372,10 +418,15 @@ fn show_machines<'a>(
             words::presence(machine, now_s),
             words::machine_path(machine, me).to_owned(),
             version.to_owned(),
-            machine.peer.clone(),
+            words::short_id(&machine.peer).to_owned(),
+            machine.groups.join(","),
         ]
     });
-    table(to, &["NAME", "STATE", "PATH", "VERSION", "PEER"], rows)
+    table(
+        to,
+        &["NAME", "STATE", "PATH", "VERSION", "PEER", "GROUPS"],
+        rows,
+    )
 }
 
 fn show_codes(to: &mut dyn Write, view: &NetworkView, now_s: u64) -> io::Result<()> {

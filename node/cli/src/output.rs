@@ -11,7 +11,10 @@ use serde::Serialize;
 use serde_json::json;
 use tracing::Level;
 
-use super::exit::{Exit, Failure};
+use super::{
+    exit::{Exit, Failure},
+    naming::shown,
+};
 
 /// Moves to the start of a terminal's line, and erases it.
 const ERASE_LINE: &str = "\r\x1b[K";
@@ -44,7 +47,7 @@ impl Output {
         text: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<()> {
         if !self.json {
-            return text(&mut *self.to);
+            return self.text(text);
         }
         serde_json::to_writer_pretty(&mut *self.to, value)?;
         self.to.write_all(b"\n")
@@ -70,7 +73,7 @@ impl Output {
             serde_json::to_writer(&mut *self.to, value)?;
             self.to.write_all(b"\n")?;
         } else {
-            text(&mut *self.to)?;
+            self.text(text)?;
         }
         self.to.flush()
     }
@@ -83,6 +86,15 @@ impl Output {
     /// Flushes buffered output.
     pub(super) fn flush(&mut self) -> io::Result<()> {
         self.to.flush()
+    }
+
+    fn text(&mut self, text: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        text(&mut bytes)?;
+        match str::from_utf8(&bytes) {
+            Ok(text) => self.to.write_all(shown(text).as_bytes()),
+            Err(_) => self.to.write_all(&bytes),
+        }
     }
 }
 
@@ -103,7 +115,7 @@ pub(super) fn columns(to: &mut dyn Write, rows: &[Vec<String>]) -> io::Result<()
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));
         cells
-            .map(|cell| terminal::line(cell).chars().count())
+            .map(|cell| terminal::line(&shown(cell)).chars().count())
             .max()
             .unwrap_or(0)
     };
@@ -111,7 +123,7 @@ pub(super) fn columns(to: &mut dyn Write, rows: &[Vec<String>]) -> io::Result<()
     for row in rows {
         let cells = row.iter().zip(&widths);
         let padded: Vec<String> = cells
-            .map(|(cell, &width)| format!("{:<width$}", terminal::line(cell)))
+            .map(|(cell, &width)| format!("{:<width$}", terminal::line(&shown(cell))))
             .collect();
         writeln!(to, "{}", padded.join("  ").trim_end())?;
     }
@@ -146,7 +158,7 @@ pub(super) fn clear_status() {
 /// Writes one line to standard error, ignoring write errors.
 pub(super) fn print_error(text: &str) {
     clear_status();
-    let line = format!("opus-node: {text}");
+    let line = format!("opus-node: {}", shown(text));
     write_stderr(Level::ERROR, &line, &json!({"message": text}));
 }
 
@@ -161,7 +173,7 @@ pub(super) fn warn(text: &str) {
         return tracing::warn!("{}", text.replace("\n ", ";"));
     }
     clear_status();
-    let line = format!("opus-node: warning: {text}");
+    let line = format!("opus-node: warning: {}", shown(text));
     write_stderr(Level::WARN, &line, &json!({"message": text}));
 }
 
@@ -171,7 +183,7 @@ pub(super) fn note(text: &str) {
         return tracing::info!("{}", text.replace("\n ", ";"));
     }
     clear_status();
-    write_stderr(Level::INFO, text, &json!({"message": text}));
+    write_stderr(Level::INFO, &shown(text), &json!({"message": text}));
 }
 
 /// Asks for confirmation. The default is no.

@@ -210,9 +210,10 @@ fn maybe<T>(value: Option<T>, show: impl FnOnce(T) -> String) -> String {
 
 /// Abbreviates the owner in `name.owner` to six characters.
 pub(super) fn short(app: &str) -> String {
+    let app = super::naming::shown(app);
     match app.split_once('.') {
         Some((name, owner)) => format!("{name}.{}", owner.get(..6).unwrap_or(owner)),
-        None => app.to_owned(),
+        None => app.into_owned(),
     }
 }
 

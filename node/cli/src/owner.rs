@@ -1,26 +1,26 @@
 //! The owner's key, for subcommands that deploy an application or sign a permit for their node.
 
 use std::{
-    fmt::Display,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use bytes::Bytes;
 use opus_apps::{
-    Allowed, AppKind, AppRef, Delivery, Permit, PermitClaim, PermitRole, SignedApp, Spec,
+    AppKind, AppRef, Audience, Circle, Delivery, Permit, PermitClaim, PermitRole, SignedApp, Spec,
     StateRight, store_name,
 };
 use opus_config::wall_clock::since_1970;
 use opus_ipc::{
     Code,
     client::{CallError, Client},
-    message::{AppDeploy, AppUpdate},
+    message::{AppDeploy, AppUpdate, NameCheck},
 };
 use opus_keys::{Key, default_owner_key};
 use tokio::time::{Instant, sleep};
 
 use super::{
+    audience::Population,
     connect::{spec_in, view_of},
     exit::{Exit, Failure},
     output::note,
@@ -40,6 +40,8 @@ const STORE_PERMIT_LIFE: Duration = Duration::from_secs(3_600);
 pub(super) struct Owner {
     key: Key,
     path: PathBuf,
+    /// Whether it may deploy under a name that has another owner.
+    is_separate: bool,
 }
 
 /// An application of an [`Owner`].
@@ -62,7 +64,11 @@ impl Owner {
         if is_new {
             note(&format!("created the owner's key {}", path.display()));
         }
-        Ok(Self { key, path })
+        Ok(Self {
+            key,
+            path,
+            is_separate: false,
+        })
     }
 
     /// Like [`Self::open`], but creates no key for a `name` with an owner, which it could not be.
@@ -82,6 +88,7 @@ impl Owner {
         Ok(Self {
             key: Key::load(key)?,
             path: key.to_owned(),
+            is_separate: false,
         })
     }
 
@@ -89,6 +96,55 @@ impl Owner {
     pub(super) fn load_default() -> Result<Option<Self>, Failure> {
         let path = default_owner_key().filter(|path| path.exists());
         path.map(|path| Self::load(&path)).transpose()
+    }
+
+    /// Loads the key of `app`, which has its full name. Errors: the key is missing, or another one.
+    pub(super) fn of_app(key: &Path, app: &str) -> Result<Self, Failure> {
+        let owner = Self::load(key).map_err(|failure| {
+            let message = format!("this needs the key of {app}: {}", failure.message);
+            Failure::new(Exit::Denied, message)
+                .help("run it where it was deployed, or add --key FILE")
+        })?;
+        owner.app(app).map(|_| owner)
+    }
+
+    /// Returns the default key, if it owns `app`, which has its full name.
+    pub(super) fn default_of(app: &str) -> Option<Self> {
+        let owner = Self::load_default().ok()??;
+        owner.app(app).is_ok().then_some(owner)
+    }
+
+    /// Returns the default key and its application, if the node takes `name` for one of those.
+    pub(super) async fn find_default(client: &Client, name: &str) -> Option<(Self, OwnedApp)> {
+        let owner = Self::load_default().ok()??;
+        let full = owner.app(name).ok()?.to_string();
+        // A short name means what the node resolves it to, which may be another owner's application.
+        if name != full && view_of(client, name).await.ok()?.app != full {
+            return None;
+        }
+        let deployed = owner.find(client, &full).await.ok()?;
+        Some((owner, deployed))
+    }
+
+    /// Applies `--separate`.
+    pub(super) fn separate(self, is_separate: bool) -> Self {
+        Self {
+            is_separate,
+            ..self
+        }
+    }
+
+    /// Errors: the name of the new `app` is taken in a closed network. An open one reserves none.
+    pub(super) async fn check_new_name(
+        &self,
+        client: &Client,
+        app: &AppRef,
+    ) -> Result<(), Failure> {
+        if self.is_separate {
+            return Ok(());
+        }
+        check_name(client, app).await?;
+        Ok(super::deploy::warnings::of_namesake(client, app).await?)
     }
 
     /// Completes `web` to `web.OWNER`. Errors: the name is invalid, or has another owner.
@@ -110,26 +166,52 @@ impl Owner {
     pub(super) async fn deploy_unless_deployed(
         &self,
         client: &Client,
-        mut spec: Spec,
+        spec: Spec,
     ) -> Result<OwnedApp, Failure> {
-        let app = self.app(&spec.name)?.to_string();
-        spec.add_default_delivery();
-        // A second version 1 would compete with the one that is still on its way here.
-        let mut known = fetch(client, &app, Duration::ZERO).await?;
-        if known.as_ref().is_none_or(|known| known.retired) {
-            try_to_catch_up(client, &app).await;
-            known = fetch(client, &app, Duration::ZERO).await?;
+        let known = self.look_up(client, &spec.name).await?;
+        self.deploy_unless_known(client, spec, known).await
+    }
+
+    /// Returns the spec of the owner's application `name`, if the network has one.
+    pub(super) async fn look_up(
+        &self,
+        client: &Client,
+        name: &str,
+    ) -> Result<Option<Spec>, Failure> {
+        let app = self.app(name)?.to_string();
+        let known = fetch(client, &app, Duration::ZERO).await?;
+        if known.as_ref().is_some_and(|known| !known.retired) {
+            return Ok(known);
         }
+
+        // A second version 1 would compete with the one that is still on its way here.
+        try_to_catch_up(client, &app).await;
+        fetch(client, &app, Duration::ZERO).await
+    }
+
+    /// Like [`Self::deploy_unless_deployed`], after [`Self::look_up`].
+    pub(super) async fn deploy_unless_known(
+        &self,
+        client: &Client,
+        mut spec: Spec,
+        known: Option<Spec>,
+    ) -> Result<OwnedApp, Failure> {
+        let name = self.app(&spec.name)?;
+        let app = name.to_string();
+        spec.add_default_delivery();
         if let Some(known) = known.as_ref().filter(|known| !known.retired) {
             return existing(app, known.clone(), spec.kind);
         }
         if let Some(retired) = &known {
             succeed_retired(&mut spec, retired);
         }
-        let signed = SignedApp::sign(&spec, &client.welcome().network, self.key.secret());
-        let signed = signed
-            .map_err(|error| Failure::usage(error.to_string()))?
-            .encode();
+        if !self.is_separate {
+            check_name(client, &name).await?;
+        }
+
+        let signed = self
+            .sign_spec(client, &spec)
+            .map_err(|failure| Failure::usage(failure.message))?;
         let dry_run = None;
         let deployed = match known {
             Some(_) => client.call(&AppUpdate { signed, dry_run }).await,
@@ -171,10 +253,8 @@ impl Owner {
                 try_to_catch_up(client, &app.app).await;
             }
 
-            let signed = SignedApp::sign(&next, &client.welcome().network, self.key.secret());
-            let signed = signed.map_err(|error| Failure::failed(error.to_string()))?;
             let update = AppUpdate {
-                signed: signed.encode(),
+                signed: self.sign_spec(client, &next)?,
                 dry_run: None,
             };
             app.spec = match client.call(&update).await {
@@ -211,6 +291,30 @@ impl Owner {
         Err(Failure::failed(message).help("opus-node app list"))
     }
 
+    /// Signs `spec` for the client's network.
+    pub(super) fn sign_spec(&self, client: &Client, spec: &Spec) -> Result<Vec<u8>, Failure> {
+        let signed = SignedApp::sign(spec, &client.welcome().network, self.key.secret());
+        let signed = signed.map_err(|error| Failure::failed(error.to_string()))?;
+        Ok(signed.encode())
+    }
+
+    /// Gives `app` the audience of `--to`, if that narrows a wide one. Errors: it differs otherwise.
+    pub(super) async fn restrict(
+        &self,
+        client: &Client,
+        app: &mut OwnedApp,
+        asked: &Audience,
+    ) -> Result<(), Failure> {
+        let narrow = |spec: &mut Spec| {
+            if asked.is_narrow() && !spec.users().is_narrow() {
+                spec.set_users(asked.clone());
+            }
+        };
+        self.amend(client, app, narrow).await?;
+        let population = Population::read(client).await?;
+        population.require_same(&app.app, &app.spec, asked)
+    }
+
     /// Signs a permit without expiry for the client's node, as `app.attach` takes it.
     pub(super) fn permit(&self, client: &Client, app: &OwnedApp, role: PermitRole) -> Vec<u8> {
         let welcome = client.welcome();
@@ -240,18 +344,6 @@ impl Owner {
     pub(super) fn sign(&self, claim: PermitClaim, name: &str, network: &str) -> Permit {
         Permit::sign(claim, name, network, self.key.secret())
     }
-
-    /// The command that prints a permit for another node.
-    pub(super) fn permit_command(&self, app: &OwnedApp, role: impl Display) -> String {
-        let (app, key) = (&app.app, self.path.display().to_string());
-        let is_plain = |letter: char| letter.is_alphanumeric() || "/._-".contains(letter);
-        let key = if key.chars().all(is_plain) {
-            key
-        } else {
-            format!("'{}'", key.replace('\'', r"'\''"))
-        };
-        format!("opus-node app permit {app} --node PEER --role {role} --key {key}")
-    }
 }
 
 /// Makes the new `spec` the version after a `retired` one.
@@ -262,14 +354,32 @@ pub(super) fn succeed_retired(spec: &mut Spec, retired: &Spec) {
         spec.delivery.get_or_insert(default).signed = true;
     }
 
+    // It stays narrow, unless the user has chosen an audience.
+    let is_default = matches!(spec.users().circle, Circle::Omitted | Circle::Any);
+    if is_default && retired.users().is_narrow() {
+        spec.set_users(retired.users().clone());
+    }
+
     // Permits from before the retirement must not become valid again.
     if let Some(access) = &mut spec.access {
         access.serial = retired.serial().saturating_add(1);
         spec.revoked.clone_from(&retired.revoked);
-        if retired.is_private() && spec.kind == AppKind::Service {
-            access.connect = Allowed::Owner;
-        }
     }
+}
+
+/// Errors: in a closed network, the short name of the new `app` would not mean that application.
+pub(super) async fn check_name(client: &Client, app: &AppRef) -> Result<(), Failure> {
+    let check = NameCheck {
+        app: app.to_string(),
+    };
+    let Some(taken) = client.call(&check).await?.taken else {
+        return Ok(());
+    };
+
+    Err(Failure::new(Exit::Denied, taken).unchanged().help(
+        "choose another name, or pass that key with --key; --separate makes a namesake that only its \
+         full name reaches",
+    ))
 }
 
 /// Parses the value of `--permit`.

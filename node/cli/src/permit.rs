@@ -1,5 +1,5 @@
 //! `app permit`: signs a permit for another node, so that the key stays with the owner.
-//! `app revoke`: voids the permits of a node.
+//! `app revoke`: bars a node from every role.
 
 use opus_apps::{AppKind, PeerName, PermitClaim, PermitRole, StateRight, store_name};
 use opus_config::wall_clock::since_1970;
@@ -15,7 +15,7 @@ use super::{
     executor::blocking,
     exit::{Exit, Failure},
     identify::{find_node, find_targets, parse_node},
-    output::{Output, warn},
+    output::{Output, note, warn},
     owner::{OwnedApp, Owner},
     show::revoked_names,
     state::warn_of_revoked_hosts,
@@ -86,19 +86,20 @@ pub(super) async fn revoke(
     let nodes = find_targets(&client, &args.node, &[]).await?;
     super::versions::catch_up(&client, &owner.app(&args.app)?.to_string()).await?;
     let mut found = owner.find(&client, &args.app).await?;
-    if found.spec.access.is_none() {
-        let message = format!("{} has no [access], so no node needs a permit", found.app);
-        return Err(Failure::failed(message).help("add that table with app update"));
-    }
     let revoke = |spec: &mut opus_apps::Spec| {
+        spec.access.get_or_insert_default();
         spec.revoked.extend(&nodes);
         permit_store_holders(&client, &owner, spec);
     };
     owner.amend(&client, &mut found, revoke).await?;
     let OwnedApp { app, spec } = found;
     warn_of_revoked_hosts(&spec);
-    if spec.kind == AppKind::Service && !spec.is_private() && spec.state.is_none() {
-        warn(PUBLIC_WARNING);
+    let is_open = client.machines(false).await.is_err();
+    if is_open && !spec.users().is_narrow() && spec.state.is_none() {
+        warn(
+            "this network is open, so the node can return under another id; to prevent that, \
+              run opus-node app access with --remove anyone",
+        );
     }
     let revoked = revoked_names(&spec);
     let document = json!({"app": app, "version": spec.version, "revoked": revoked});
@@ -110,7 +111,7 @@ pub(super) async fn revoke(
     })
 }
 
-/// Returns the node's network, and the serial of the spec in force.
+/// Returns the node's network, and the serial of the spec in force. Ends a revocation of `node`.
 async fn ask_node(
     global: &Global,
     owner: &Owner,
@@ -121,15 +122,19 @@ async fn ask_node(
     let client = connect(global).await.map_err(|failure| {
         failure.help("start the node, or add --serial N with the serial of the spec")
     })?;
-    let found = owner.find(&client, app).await?;
+    let mut found = owner.find(&client, app).await?;
+    if found.spec.revoked.contains(&node) {
+        let readmit = |spec: &mut opus_apps::Spec| {
+            spec.revoked.remove(&node);
+            permit_store_holders(&client, owner, spec);
+        };
+        owner.amend(&client, &mut found, readmit).await?;
+        note("the node is no longer revoked, so its earlier permits are valid too");
+    }
+
     let sending = found.spec.sending_role();
     let is_client = role == "connect" && found.spec.kind == AppKind::Service;
-    if found.spec.revoked.contains(&node) {
-        warn(
-            "this node is revoked, so the permit is void until `app update` removes the node \
-             from access.revoked",
-        );
-    } else if store_right(role).is_some() {
+    if store_right(role).is_some() {
         if found.spec.state.is_none() {
             warn("the spec has no store; `opus-node state create` adds one");
         }

@@ -17,7 +17,7 @@ mod report;
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use clap::Args;
-use opus_apps::Spec;
+use opus_apps::{AppKind, Spec};
 use opus_config::units;
 use opus_ipc::{
     Code,
@@ -35,12 +35,14 @@ use tokio::{
 use self::{credentials::Credentials, input::Source, outgoing::Outgoing, report::SendReport};
 use super::{
     args::Global,
+    audience::AudienceArgs,
     connect::{has_many_senders, spec_of},
     exit::{Exit, Failure},
     output::{Output, duration, warn},
     progress::ProgressStyle,
     session::SessionArgs,
     slowed,
+    source::{SourceOptions, require_users},
 };
 
 /// Timeout for the spec to reach the node.
@@ -71,6 +73,8 @@ pub(super) struct PublishArgs {
     #[arg(long)]
     standby: bool,
     #[command(flatten)]
+    audience: AudienceArgs,
+    #[command(flatten)]
     credentials: Credentials,
     #[command(flatten)]
     session: SessionArgs,
@@ -87,7 +91,8 @@ pub(super) async fn publish(
     let client = args.session.connect(global, RETRY_TIMEOUT).await?;
     client.set_patience(args.session.duration());
     let credentials = &args.credentials;
-    let mut params = credentials.params(&client, &args.app, As::Source).await?;
+    let app = restricted_app(&client, args).await?;
+    let mut params = credentials.params(&client, &app, As::Source).await?;
     params.standby = args.standby;
     let read = || Outgoing::read(source, args.lines.then_some(MESSAGE_MAX));
     let (sender, mut input) = if args.standby {
@@ -135,6 +140,32 @@ pub(super) async fn publish(
     } else {
         Exit::Done
     })
+}
+
+/// Applies `--to`, which also deploys a complete feed under a new name. Returns the application.
+async fn restricted_app(client: &Client, args: &PublishArgs) -> Result<String, Failure> {
+    let Some(asked) = args.audience.resolve(client).await? else {
+        return Ok(args.app.clone());
+    };
+
+    if args.credentials.permit.is_none() {
+        let name = args.app.split('.').next().unwrap_or_default();
+        let first = Spec::new(name, AppKind::Multicast, 1);
+        let mut first = first.map_err(|error| Failure::usage(error.to_string()))?;
+        first.sla.reliability = 1.0;
+        first.add_first_defaults(true);
+
+        let source = SourceOptions {
+            app: &args.app,
+            key: args.credentials.key.as_deref(),
+            audience: &args.audience,
+        };
+        if let Some((_, deployed)) = source.deploy(client, first).await? {
+            return Ok(deployed.app);
+        }
+    }
+    require_users(client, &args.app, &asked).await?;
+    Ok(args.app.clone())
 }
 
 /// Adapts the batches to the application, and declares a file.

@@ -205,7 +205,7 @@ impl Session {
         let line = if self.global.json {
             event_line(name, fields)
         } else {
-            text.trim_end().to_owned()
+            super::naming::shown(text.trim_end()).into_owned()
         };
         if !line.is_empty() {
             drop(self.lines.try_send(Some(line + "\n")));

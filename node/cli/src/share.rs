@@ -4,6 +4,7 @@
 //! server's health, and drains its clients before it ends.
 
 mod args;
+mod choice;
 mod health;
 mod locate;
 pub(super) mod lookup;
@@ -28,7 +29,6 @@ pub(super) use self::args::ShareArgs;
 use self::{
     health::{Check, Checker, Health},
     locate::Locator,
-    lookup::is_private,
     port::{PortMap, ServerPort},
     service::{Service, choose_service, instructions},
 };
@@ -90,7 +90,7 @@ pub(super) async fn to_kept(
         .as_deref()
         .and_then(|it| Permit::decode(it).ok());
     options.extend(permit.map(|it| format!("--permit={it}")));
-    options.extend(service.is_private.then(|| "--private".to_owned()));
+    options.extend(service.is_marked.then(|| "--private".to_owned()));
     options.extend(args.capacity.map(|it| format!("--capacity={it}")));
     options.extend(args.url.as_ref().map(|it| format!("--url={it}")));
     options.extend(args.proxy_protocol.then(|| "--proxy-protocol".to_owned()));
@@ -147,8 +147,7 @@ impl Replica<'_> {
     async fn attach(&mut self) -> Result<(), Failure> {
         let mut params = self.args.params(&self.service.app);
         params.permit.clone_from(&self.service.permit);
-        self.service.is_private |= is_private(&self.client, &self.service.app).await;
-        params.private = self.service.is_private;
+        params.private = self.service.is_marked;
         let attach = || self.client.attach_with(params.clone());
         self.attachment = Some(self.client.retry_for(&params.app, attach).await?);
         Ok(())
@@ -255,7 +254,7 @@ impl Replica<'_> {
         let ports: Vec<_> = ports.collect();
         let fields = json!({
             "app": self.service.app, "node": node, "ports": ports,
-            "private": self.service.is_private,
+            "private": self.service.users.is_narrow(), "to": self.service.users.to_string(),
         });
         let text = instructions(&self.service, self.args, &servers);
         self.session.event("ready", fields, &text);

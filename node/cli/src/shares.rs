@@ -143,7 +143,8 @@ pub(super) async fn keep_share(
     args.validate()?;
     let client = connect_as_admin(global, &args.session).await?;
     let (command, instructions) = share::to_kept(&client, args).await?;
-    let is_private = command.options.iter().any(|it| it == "--private");
+    let is_marked = command.options.iter().any(|option| option == "--private");
+    let is_private = is_marked || is_private(&client, &command.app).await;
     report_kept(
         &keep(&client, &command).await?,
         is_private,

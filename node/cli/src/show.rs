@@ -44,11 +44,7 @@ pub(super) fn show_tables(to: &mut dyn Write, view: &AppView) -> io::Result<()> 
         writeln!(
             to,
             "  access   send {}, serve {}, receive {}, serial {}, connect {}",
-            access.send.name(),
-            access.serve.name(),
-            access.receive.name(),
-            access.serial,
-            access.connect.name()
+            access.send, access.serve, access.receive, access.serial, access.connect
         )?;
     }
     if let Some(table) = &spec.state {

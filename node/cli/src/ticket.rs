@@ -5,15 +5,20 @@ use opus_apps::PeerName;
 use opus_config::wall_clock::since_1970;
 use opus_ipc::{
     client::Client,
-    message::network::{NetworkUpdate, NewInvitation},
+    message::{
+        machines::NetworkAmend,
+        network::{NetworkUpdate, NewInvitation},
+    },
 };
 use opus_member::{ADMITTED_MAX, Invitation, Ticket, names};
 use serde_json::{Value, json};
 
 use super::{
+    audience::Population,
     exit::{Exit, Failure},
+    group::{check_group_name, parse_group},
     network_key::NetworkKeyArg,
-    output::{Output, note, warn},
+    output::{Output, note},
 };
 
 const DAY_S: u64 = 86_400;
@@ -32,10 +37,16 @@ pub(super) struct TicketArgs {
     expires: Option<u64>,
     /// The name of the new machine. The machines of a code with several uses get numbers
     #[arg(long, value_name = "TEXT")]
-    #[arg(value_parser = |it: &str| Invitation::check_label(it).map(|()| it.to_owned()))]
+    #[arg(value_parser = parse_label)]
     label: Option<String>,
+    /// Put the new machines into these groups; needs the network's key
+    #[arg(long, value_name = "GROUP", value_delimiter = ',', value_parser = parse_group)]
+    group: Vec<String>,
+    /// Admit guests, which use only what names them, one of their groups, or anyone
+    #[arg(long)]
+    guest: bool,
     /// End the code with this id; nodes that used it stay
-    #[arg(long, value_name = "ID", conflicts_with_all = ["uses", "expires", "label"])]
+    #[arg(long, value_name = "ID", conflicts_with_all = ["uses", "expires", "label", "group", "guest"])]
     #[arg(value_parser = opus_apps::pasted::parse::<String>)]
     pub(super) cancel: Option<String>,
     #[command(flatten)]
@@ -44,7 +55,11 @@ pub(super) struct TicketArgs {
 
 impl TicketArgs {
     pub(super) const fn has_any(&self) -> bool {
-        let has_terms = self.uses.is_some() || self.expires.is_some() || self.label.is_some();
+        let has_terms = self.uses.is_some()
+            || self.expires.is_some()
+            || self.label.is_some()
+            || self.guest
+            || !self.group.is_empty();
         has_terms || self.cancel.is_some() || self.key.key.is_some()
     }
 
@@ -64,7 +79,12 @@ impl TicketArgs {
             uses,
             expires,
             label: self.label.clone(),
+            guest: self.guest,
         });
+        if let Some(label) = &self.label {
+            check_label(client, label).await?;
+        }
+        self.sign_groups(client, ticket, uses).await?;
         client.update_network(&update).await?;
         note(&format!(
             "this code is secret: it admits {} until {}, while this node runs\n\
@@ -73,13 +93,12 @@ impl TicketArgs {
             moment(expires, now_s),
             ticket.id()
         ));
-        if let Some(label) = &self.label {
-            explain_name(client, label).await;
-        }
         document["id"] = ticket.id().into();
         document["uses"] = uses.into();
         document["expires"] = expires.into();
         document["label"] = self.label.clone().into();
+        document["groups"] = self.group.clone().into();
+        document["guest"] = self.guest.into();
         Ok(())
     }
 
@@ -104,6 +123,34 @@ impl TicketArgs {
         })
     }
 
+    /// Only the network's key changes groups, so it signs those of the code.
+    async fn sign_groups(
+        &self,
+        client: &Client,
+        ticket: &Ticket,
+        uses: u32,
+    ) -> Result<(), Failure> {
+        if self.group.is_empty() {
+            return Ok(());
+        }
+        let (key, population) = (
+            self.key.load(client).await?,
+            Population::read(client).await?,
+        );
+
+        let mut amend = NetworkAmend::default();
+        for group in &self.group {
+            if self.label.as_deref().map(names::folded).as_ref() == Some(group) {
+                return Err(Failure::usage(
+                    "a machine and its group need different names",
+                ));
+            }
+            check_group_name(client, &population, group).await?;
+            amend.push(key.code_group(ticket, group, uses).encode());
+        }
+        Ok(client.amend_network(&amend).await?)
+    }
+
     /// Begins an update that makes the node an inviter. It needs the key only the first time.
     async fn as_inviter(&self, client: &Client) -> Result<NetworkUpdate, Failure> {
         let me = client.welcome().id;
@@ -118,11 +165,15 @@ impl TicketArgs {
     }
 }
 
-/// Warns if the new machine will not have `label` as its name.
-async fn explain_name(client: &Client, label: &str) {
-    if let Err(error) = names::name_from(label) {
-        return warn(&format!("the machine gets no name: {error}"));
-    }
+fn parse_label(text: &str) -> Result<String, String> {
+    Invitation::check_label(text).map_err(|error| error.to_string())?;
+    names::new_name(text).map_err(|error| error.to_string())?;
+    Ok(text.to_owned())
+}
+
+/// Notes if the new machine gets a number. Errors: a group or an application has the name.
+async fn check_label(client: &Client, label: &str) -> Result<(), Failure> {
+    super::members::check_machine_name(client, label, None).await?;
 
     let machines = client.machines(false).await.unwrap_or_default().machines;
     if super::members::bearer_of(label, &machines).is_some() {
@@ -130,6 +181,7 @@ async fn explain_name(client: &Client, label: &str) {
             "a machine has this name already; unless it uses this code, the new one gets a number",
         );
     }
+    Ok(())
 }
 
 /// Draws a ticket for the node of `client`.

@@ -58,6 +58,7 @@ pub(super) async fn confirm(client: &Client, app: &str, spec: &Spec) -> Option<S
         warn(&format!("{cause}; {fix}"));
     }
 
+    super::naming::learn(client).await;
     spec_of(client, app).await.filter(|known| known != spec)
 }
 

@@ -4,7 +4,10 @@ use std::{fs, io::ErrorKind, path::PathBuf};
 
 use opus_api::service::network;
 use opus_config::{Config, state::StateDir, wall_clock::since_1970};
-use opus_member::{Admission, ClosedNetwork, Membership, NetworkKey, Refusal, SelfDescription};
+use opus_core::NodeId;
+use opus_member::{
+    Admission, AppointError, ClosedNetwork, Membership, NetworkKey, Refusal, SelfDescription, names,
+};
 use opus_runtime::{
     Handle, Level,
     admission::{FILE_PREFIX, Gatekeeper},
@@ -27,6 +30,8 @@ pub enum StartedBy {
     Create {
         key: NetworkKey,
         is_key_old: bool,
+        /// See [`first_name`].
+        label: Option<String>,
     },
 }
 
@@ -94,11 +99,9 @@ impl Entrance {
                 has_left: false,
             });
         });
-        if let StartedBy::Create { key, .. } = &started_by {
-            gatekeeper.change(|admission| {
-                admission.learn(&key.first_charter());
-                admission.appoint(now_s, key.permit(identity.node()))
-            })?;
+        if let StartedBy::Create { key, label, .. } = &started_by {
+            gatekeeper
+                .change(|admission| found(admission, key, identity.node(), label.as_deref()))?;
         }
 
         if is_restored || matches!(started_by, StartedBy::Create { .. }) {
@@ -177,6 +180,37 @@ impl Entrance {
     pub(super) fn result(&self) -> Result<(), RunError> {
         self.refusal.map_or(Ok(()), |it| Err(it.into()))
     }
+}
+
+/// The new name of the machine that runs `create`: its label, or else its host name unless it
+/// `has_name`.
+pub fn first_name(label: Option<&str>, has_name: bool) -> Option<String> {
+    match label {
+        Some(label) => Some(label.to_owned()),
+        None if has_name => None,
+        None => names::new_name(&crate::sys::host_name()).ok(),
+    }
+}
+
+/// Makes the node an inviter with a name.
+fn found(
+    admission: &mut Admission,
+    key: &NetworkKey,
+    me: NodeId,
+    label: Option<&str>,
+) -> Result<(), AppointError> {
+    let now_s = since_1970().as_secs();
+    admission.learn(&key.first_charter());
+    admission.appoint(now_s, key.permit(me))?;
+
+    let record = admission.machine(me);
+    if let Some(name) = first_name(label, record.name.is_some()) {
+        let statement = key.rename(me, name, now_s.max(record.changed_s + 1));
+        if let Err(error) = admission.accept(now_s, statement, None) {
+            tracing::warn!(%error, "failed to name this machine");
+        }
+    }
+    Ok(())
 }
 
 /// Sets the membership and the state of a stopped node aside. `config` lacks its invitation.

@@ -44,7 +44,7 @@ use opus_runtime::{
 };
 use tokio::signal::unix::{SignalKind, signal};
 
-pub use self::admission::{StartedBy, leave_network};
+pub use self::admission::{StartedBy, first_name, leave_network};
 use self::{admission::Entrance, anchors::Anchors, error::system, files::Files};
 use crate::{invite::InviteLock, systemd::Notifier};
 

@@ -37,9 +37,10 @@ pub use self::{
         AppTraffic, NodeLimits, NodeTraffic, Resources, Traffic, TrafficLine, UplinkStatus,
     },
     app::{
-        AppAttach, AppDeploy, AppDetach, AppLine, AppList, AppProgram, AppRetire, AppShow,
-        AppUpdate, AppView, As, Attached, Availability, Deployed, Edge, FlowLine, Kind, Lease,
-        LeaseKind, MemberState, PlanSink, PlanView, Port, ProgramKept, Proto, Quote, Resume, Value,
+        AppAttach, AppDeploy, AppDetach, AppLine, AppList, AppPermit, AppProgram, AppRetire,
+        AppShow, AppUpdate, AppView, As, Attached, Availability, Deployed, Edge, FlowLine, Kind,
+        Lease, LeaseKind, MemberState, PlanSink, PlanView, Port, ProgramKept, Proto, Quote, Resume,
+        Value,
     },
     attach::{After, AttachParams, ServedPort, TunnelPermit},
     config::{
@@ -64,7 +65,7 @@ pub use self::{
         MarketView, MarketWant, MarketWatch, WhyLine, WhyView,
     },
     members::{Member, MemberEvent, MembershipWatch},
-    names::{NameForget, NameLine, NameList, NameSet, Names},
+    names::{NameCheck, NameChecked, NameForget, NameLine, NameList, NameSet, Names},
     node::{
         Check, EventItem, EventLine, IpcSchema, NodeDoctor, NodeDrain, NodeEvents, NodeLogSet,
         NodePeers, NodeStatus, PeerLine, Status, Verdict, Via,

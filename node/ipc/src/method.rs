@@ -15,7 +15,7 @@ use crate::message::*;
 pub const FEATURES: &[&str] = &[
     "last", "flush", "resume", "seq", "members", "to", "more", "keep", "standby", "ports", "names",
     "tunnel", "permit", "routes", "gaps", "forward", "shares", "private", "network", "content",
-    "survey", "relay", "refresh", "crowd", "state", "machines",
+    "survey", "relay", "refresh", "crowd", "state", "machines", "audiences",
 ];
 
 /// The normative schema, which `ipc.schema` returns.
@@ -75,6 +75,7 @@ macro_rules! for_each_method {
             AppUpdate, "app.update", App, none, call, AppUpdate => Deployed;
             AppRetire, "app.retire", App, none, call, AppRetire => Deployed;
             AppProgram, "app.program", App, none, call, AppProgram => ProgramKept;
+            AppPermit, "app.permit", App, app, call, AppPermit => Empty;
             AppList, "app.list", App, none, call, AppList => Vec<AppLine>;
             AppShow, "app.show", Component, app, call, AppShow => AppView;
             AppAttach, "app.attach", Component, app, call, AttachParams => Attached;
@@ -103,6 +104,7 @@ macro_rules! for_each_method {
             RouteResolve, "route.resolve", Component, app, call, RouteResolve => Resolved;
             RouteWatch, "route.watch", Component, app, watch, RouteResolve => Resolved;
             NameList, "name.list", App, none, call, NameList => Names;
+            NameCheck, "name.check", App, none, call, NameCheck => NameChecked;
             NameSet, "name.set", Admin, app, call, NameSet => NameLine;
             NameForget, "name.forget", Admin, none, call, NameForget => Empty;
             TunnelOpen, "tunnel.open", Component, app, tunnel, TunnelParams => TunnelOpened;

@@ -86,10 +86,12 @@ impl PermitStore {
         lock(&self.0.failure).clone()
     }
 
-    /// The permits of a user, for all applications.
+    /// The permits that a user may use, for all applications.
     pub fn of_user(&self, uid: Option<u32>) -> Vec<Permit> {
         let permits = lock(&self.0.permits);
-        let own = permits.iter().filter(|(user, _)| *user == uid);
+        let own = permits
+            .iter()
+            .filter(|(user, _)| user.is_none() || *user == uid);
         own.map(|(_, permit)| permit.clone()).collect()
     }
 
@@ -98,13 +100,13 @@ impl PermitStore {
         let permits = lock(&self.0.permits);
         let usable = permits.iter().rev().filter(|(user, permit)| {
             permit.overlay() == service
-                && [PermitScope::All, PermitScope::User(*user)].contains(&scope)
+                && (user.is_none() || [PermitScope::All, PermitScope::User(*user)].contains(&scope))
         });
         usable.map(|(_, permit)| permit.encode()).collect()
     }
 
-    /// Stores a verified permit, unless the user has one that lasts as long. Returns once it is on
-    /// disk; `status` reports a failed write.
+    /// Stores a verified permit, unless the user has one that lasts as long. Without `uid`, it is
+    /// for all users. Returns once it is on disk; `status` reports a failed write.
     pub async fn keep(&self, uid: Option<u32>, permit: Permit) {
         if insert(&mut lock(&self.0.permits), uid, permit) || self.failure().is_some() {
             let store = self.clone();

@@ -72,6 +72,7 @@ mod keys;
 mod leases;
 mod limits;
 mod market;
+mod names;
 mod other_wires;
 pub mod paths;
 mod peers;
@@ -239,6 +240,7 @@ impl Runtime {
             data,
             guard: parts.guard,
             gatekeeper: parts.gatekeeper,
+            roster_revision: None,
             datagrams,
             peers: PeerTable::new(),
             hint: Hint::default(),
@@ -246,7 +248,8 @@ impl Runtime {
             ids: 0,
             plans: plans_in,
         };
-        let core = Box::new(Core::new(ctx, limited, keys, &seed, &secret));
+        let mut core = Box::new(Core::new(ctx, limited, keys, &seed, &secret));
+        core.sync_roster();
         let runtime = Self {
             core,
             requests,

@@ -113,7 +113,13 @@ impl Specs {
         opus_transport::task::spawn(async move {
             let mut ticks = interval(STORE_INTERVAL);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            let mut has_claimed = false;
             while specs.store(&handle).await.is_ok() {
+                if !has_claimed {
+                    let owners = specs.local_owners();
+                    let claimed = handle.ask(move |core| core.claim_deployed(&owners));
+                    has_claimed = claimed.await.unwrap_or_default();
+                }
                 ticks.tick().await;
             }
         });

@@ -213,7 +213,7 @@ impl Tunnels {
         }
     }
 
-    /// Errors: the service is private, and the node has stored no valid permit.
+    /// Errors: this node is outside the audience, and has stored no valid permit.
     pub async fn authorize_gateway(&self, service: &Subscription) -> Result<(), Refusal> {
         let permits = self.permits.of_service(service.overlay, PermitScope::All);
         self.authorize(service, permits).await

@@ -60,6 +60,8 @@ impl Bench {
             .current_dir(self.dir.path())
             .env_clear()
             .env("HOME", self.dir.path())
+            // The tests of audiences remove it.
+            .env("OPUS_SHARE_TO", "anyone")
             .args(line.split_whitespace())
             .stdin(Stdio::null())
             .kill_on_drop(true);

@@ -385,6 +385,7 @@ impl Bed {
             .env_clear()
             .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
             .env("HOME", directory(host))
+            .env("OPUS_SHARE_TO", "anyone")
             .current_dir(DIR)
             .stdin(Stdio::null())
             .kill_on_drop(true);

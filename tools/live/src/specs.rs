@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use opus_apps::{
-    Access, Allowed, AppKind, AppRef, Delivery, PermitRole, SignedApp, Spec, SpecError,
+    Access, AppKind, AppRef, Audience, Delivery, PermitRole, SignedApp, Spec, SpecError,
 };
 use opus_core::codec;
 use opus_ipc::{
     Code,
     client::{CallError, Client},
-    message::{AppDeploy, AppShow, AppUpdate},
+    message::{AppDeploy, AppShow, AppUpdate, NameCheck},
 };
 use tokio::time::{Instant, sleep};
 
@@ -44,7 +44,7 @@ pub(crate) fn stream(event: &Event) -> Result<Spec, SpecError> {
         ..Delivery::default_for(spec.class())
     });
     spec.access = Some(Access {
-        send: Allowed::Owner,
+        send: Audience::OWNER,
         ..Access::default()
     });
     Ok(spec)
@@ -54,7 +54,7 @@ pub(crate) fn stream(event: &Event) -> Result<Spec, SpecError> {
 pub(crate) fn web(event: &Event, is_closed: bool) -> Result<Spec, SpecError> {
     let mut spec = Spec::new(&event.web_name(), AppKind::Service, 1)?;
     spec.access = is_closed.then(|| Access {
-        serve: Allowed::Owner,
+        serve: Audience::OWNER,
         ..Access::default()
     });
     Ok(spec)
@@ -83,6 +83,13 @@ pub(crate) async fn deploy(client: &Client, owner: &Owner, wanted: &Spec) -> Res
         };
         if known.as_ref() == Some(&spec) {
             return Ok(spec);
+        }
+        if known.is_none()
+            && let Some(taken) = client.call(&NameCheck { app: app.clone() }).await?.taken
+        {
+            let help =
+                "choose another name for the event; a standby needs the event's key, with --key";
+            return Err(Failure::failed(taken).help(help));
         }
         let signed = SignedApp::sign(&spec, &client.welcome().network, owner.key.secret())?;
         let (signed, dry_run) = (signed.encode(), None);
@@ -136,10 +143,13 @@ fn successor(known: &Spec, wanted: &Spec) -> Result<Spec, Failure> {
         let serial = known.serial().saturating_add(1);
         let private = known
             .access
+            .clone()
             .filter(|_| known.is_private() && known.kind == wanted.kind);
         let access = Some(Access {
             serial,
-            ..private.or(wanted.access).unwrap_or_default()
+            ..private
+                .or_else(|| wanted.access.clone())
+                .unwrap_or_default()
         });
         return Ok(Spec {
             version,
@@ -157,8 +167,8 @@ fn successor(known: &Spec, wanted: &Spec) -> Result<Spec, Failure> {
     }
     if wanted.requires(PermitRole::Serve) && !known.requires(PermitRole::Serve) {
         let access = Some(Access {
-            serve: Allowed::Owner,
-            ..known.access.unwrap_or_default()
+            serve: Audience::OWNER,
+            ..known.access.clone().unwrap_or_default()
         });
         return Ok(Spec {
             version,

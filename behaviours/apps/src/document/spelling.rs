@@ -1,8 +1,9 @@
 //! Other spellings in a spec's TOML that have only one possible meaning.
 //!
 //! [`normalize`] rewrites them before the spec is validated: `"MULTICAST"`, `"multi_sender"`,
-//! `"120"`, `120.0`, `"2 s"`, `"0,99"`, `"99 %"`, `"yes"`, `Latency-MS`. It leaves all other values
-//! as they are, so that errors quote what the owner wrote. Signed specs have only one spelling.
+//! `"120"`, `120.0`, `"2 s"`, `"0,99"`, `"99 %"`, `"yes"`, `Latency-MS`, and an audience as an array.
+//! It leaves all other values as they are, so that errors quote what the owner wrote. Signed specs
+//! have only one spelling.
 
 use toml::{Table, Value};
 
@@ -39,11 +40,16 @@ fn normalize_value(key: &str, value: &Value) -> Value {
         return Value::Table(normalize(table));
     }
     if let Value::Array(items) = value {
+        let words: Option<Vec<_>> = items.iter().map(Value::as_str).collect();
+        if let ("send" | "serve" | "receive" | "connect", Some(words)) = (key, words) {
+            return Value::String(words.join(","));
+        }
         return Value::Array(items.iter().map(|it| normalize_value(key, it)).collect());
     }
     let normal = match key {
-        "kind" | "start" | "digest" | "curve" | "consistency" | "behind" | "send" | "serve"
-        | "receive" | "connect" => value.as_str().map(|text| Value::String(keyword(text))),
+        "kind" | "start" | "digest" | "curve" | "consistency" | "behind" => {
+            value.as_str().map(|text| Value::String(keyword(text)))
+        }
         "grant" => value
             .as_str()
             .map(|text| join_words(text, TokenGaps::Any).0.into()),

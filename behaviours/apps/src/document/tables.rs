@@ -7,7 +7,8 @@ use opus_model::Class;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    access::{Access, Allowed},
+    access::Access,
+    audience::{Audience, AudienceError, Circle},
     delivery::{Behind, Delivery},
     error::{SpecError, narrow},
     peer::PeerName,
@@ -23,14 +24,17 @@ pub(super) struct DeliveryTable {
     #[serde(skip_serializing_if = "Option::is_none")]
     sender_copies: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    signed: Option<bool>,
+    pub(super) signed: Option<bool>,
 }
 
 /// An unvalidated `[access]`. Omitted keys are `None`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct AccessTable {
+    #[serde(skip_serializing_if = "Option::is_none")]
     send: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     serve: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     receive: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     connect: Option<String>,
@@ -80,36 +84,44 @@ impl From<Delivery> for DeliveryTable {
 impl AccessTable {
     pub(super) fn parse(&self) -> Result<Access, SpecError> {
         Ok(Access {
-            send: parse_allowed("access.send", self.send.as_deref())?,
-            serve: parse_allowed("access.serve", self.serve.as_deref())?,
-            receive: parse_allowed("access.receive", self.receive.as_deref())?,
-            connect: parse_allowed("access.connect", self.connect.as_deref())?,
+            send: parse_audience("access.send", self.send.as_deref())?,
+            serve: parse_audience("access.serve", self.serve.as_deref())?,
+            receive: parse_audience("access.receive", self.receive.as_deref())?,
+            connect: parse_audience("access.connect", self.connect.as_deref())?,
             serial: self.serial.unwrap_or(Access::default().serial),
         })
+    }
+
+    pub(super) fn texts_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        let texts = [
+            &mut self.send,
+            &mut self.serve,
+            &mut self.receive,
+            &mut self.connect,
+        ];
+        texts.into_iter().flatten()
     }
 
     pub(super) fn revoked(&self) -> BTreeSet<NodeId> {
         self.revoked.iter().map(|it| it.0).collect()
     }
 
-    /// Omits the defaults of `connect` and `revoked`, so that released tools sign the same bytes.
-    pub(super) fn new(access: Access, revoked: BTreeSet<NodeId>) -> Self {
-        let is_private = access.connect == Allowed::Owner;
+    pub(super) fn new(access: &Access, revoked: BTreeSet<NodeId>) -> Self {
+        let [send, serve, receive, connect] = access.keys().map(|(_, audience)| {
+            (audience.circle != Circle::Omitted).then(|| audience.to_string())
+        });
         Self {
-            send: Some(access.send.name().to_owned()),
-            serve: Some(access.serve.name().to_owned()),
-            receive: Some(access.receive.name().to_owned()),
-            connect: is_private.then(|| access.connect.name().to_owned()),
+            send,
+            serve,
+            receive,
+            connect,
             serial: Some(access.serial),
             revoked: revoked.into_iter().map(PeerName).collect(),
         }
     }
 }
 
-fn parse_allowed(field: &str, text: Option<&str>) -> Result<Allowed, SpecError> {
-    match text {
-        None | Some("any") => Ok(Allowed::Any),
-        Some("owner") => Ok(Allowed::Owner),
-        Some(_) => Err(SpecError::field(field, "must be owner or any")),
-    }
+fn parse_audience(field: &str, text: Option<&str>) -> Result<Audience, SpecError> {
+    let parsed = text.map_or(Ok(Audience::OMITTED), str::parse);
+    parsed.map_err(|error: AudienceError| SpecError::field(field, error.to_string()))
 }

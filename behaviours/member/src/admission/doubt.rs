@@ -89,7 +89,7 @@ impl Admission {
         let (mut is_certified, mut is_announced) = (false, node == self.me);
         for statement in self.roster.about(node) {
             if let Claim::Certificate(certificate) = &statement.claim {
-                is_certified |= certificate.permit().claim().node == self.me;
+                is_certified |= certificate.inviter() == self.me;
             } else if let Claim::Invited { inviter, .. } = statement.claim {
                 is_announced |= inviter == self.me;
             }

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use opus_apps::{PermitRole, Proof};
+use opus_apps::PermitRole;
 use opus_core::{Limits, Malformed, NodeId};
 
-use super::{Admission, Membership};
+use super::{Admission, CLAIMS_MAX, Membership};
 use crate::{
+    certificate::Certificate,
     guests::{Admitted, InviteError},
     machines::{self, MachineRecord, MachineState},
     names,
@@ -91,7 +92,8 @@ impl Admission {
                 continue;
             }
 
-            let certificate = Proof::sign(permit.clone(), &node.0, &self.secret);
+            let is_guest = self.is_guest(node);
+            let certificate = Certificate::sign(permit.clone(), node, is_guest, &self.secret);
             let renewal = Statement::unsigned(node, Claim::Certificate(certificate));
             let stored = self.roster.insert(renewal, None);
             stored.map_err(|_| InviteError::Renewals)?;
@@ -102,6 +104,7 @@ impl Admission {
                     name: record.name,
                     code: None,
                     at_s: now_s,
+                    is_guest,
                 };
                 self.state(node, claim);
             }
@@ -122,7 +125,7 @@ impl Admission {
     /// Returns whether `peer` has shown a permit of the network key, and is not expelled.
     pub fn is_inviter(&self, peer: NodeId) -> bool {
         let met = self.met.get(&peer);
-        let has_shown = met.is_some_and(|certificate| certificate.permit().claim().node == peer);
+        let has_shown = met.is_some_and(|certificate| certificate.inviter() == peer);
         (has_shown || self.machine(peer).is_inviter) && !self.expelled().contains(&peer)
     }
 
@@ -151,7 +154,7 @@ impl Admission {
         };
 
         if let Some(certificate) = certificate
-            && !self.knows_certificate(node, certificate.permit().claim().node)
+            && !self.knows_certificate(node, certificate.inviter())
         {
             self.state(node, Claim::Certificate(certificate));
         }
@@ -195,7 +198,10 @@ impl Admission {
         self.state(self.me, Claim::Inviter(permit));
 
         let guests = self.guests().admitted().iter();
-        let unannounced = guests.filter(|guest| !self.has_announced(guest.node));
+        let unannounced = guests.filter(|guest| {
+            let announced = self.announcement(guest.node).and_then(Statement::admission);
+            announced.is_none_or(|(_, was_guest)| was_guest && !guest.is_guest)
+        });
         let unannounced: Vec<Admitted> = unannounced.cloned().collect();
         if unannounced.is_empty() {
             return;
@@ -204,11 +210,15 @@ impl Admission {
         let mut taken = taken_names(&self.machines());
         for guest in unannounced {
             let name = self.name_for(&guest, &mut taken);
+            let earlier_s = self.announcement(guest.node).map(Statement::at_s);
             let claim = Claim::Invited {
                 inviter: self.me,
                 name,
                 code: Some(guest.invitation),
-                at_s: guest.joined_s,
+                at_s: guest
+                    .joined_s
+                    .max(earlier_s.map_or(0, |at_s| at_s.saturating_add(1))),
+                is_guest: guest.is_guest,
             };
             self.state(guest.node, claim);
         }
@@ -226,12 +236,12 @@ impl Admission {
     }
 
     /// Returns a certificate of `node` from an inviter that is not expelled.
-    pub(super) fn renewal_of(&self, node: NodeId) -> Option<&Proof> {
+    pub(super) fn renewal_of(&self, node: NodeId) -> Option<&Certificate> {
         self.roster.about(node).find_map(|statement| {
             let Claim::Certificate(certificate) = &statement.claim else {
                 return None;
             };
-            let inviter = certificate.permit().claim().node;
+            let inviter = certificate.inviter();
             (!self.expelled().contains(&inviter)).then_some(certificate)
         })
     }
@@ -266,15 +276,30 @@ impl Admission {
                 self.roster.has(*inviter, ClaimKind::Inviter) && *at_s <= STATED_TIME_MAX_S
             }
             Claim::CodeEnded(_) => self.roster.has(node, ClaimKind::Inviter),
-            Claim::Profile(_, at_s) => self.roster.lists(node) && *at_s <= STATED_TIME_MAX_S,
+            Claim::Profile(_, at_s) | Claim::Named { at_s, .. } => {
+                self.roster.lists(node) && *at_s <= STATED_TIME_MAX_S
+            }
             Claim::Seen(at_s) => {
                 self.roster.lists(node) && *at_s <= now_s.saturating_add(CLOCK_LEAD_MAX_S)
             }
             Claim::Inviter(_) | Claim::Certificate(_) => self.charter.is_some(),
-            Claim::Renamed(..) | Claim::Forgotten(_) | Claim::Expelled => true,
+            Claim::Renamed(..)
+            | Claim::Forgotten(_)
+            | Claim::Grouped { .. }
+            | Claim::CodeGroup { .. }
+            | Claim::Assigned { .. }
+            | Claim::Retired(_)
+            | Claim::Expelled => true,
         };
         if !is_founded {
             return Err(StatementError::Unfounded);
+        }
+        let key = statement.key();
+        if key.kind == ClaimKind::Named
+            && self.roster.get(key).is_none()
+            && self.claims_of(node) >= CLAIMS_MAX
+        {
+            return Err(StatementError::Full);
         }
 
         let mut is_signed = statement.has_signature(&self.network);
@@ -301,9 +326,10 @@ impl Admission {
                 inviter,
                 code: Some(code),
                 at_s,
+                is_guest,
                 ..
             } if *inviter == self.me && self.guests().guest(node).is_none() => {
-                self.stored.guests.recover(node, code, *at_s);
+                self.stored.guests.recover(node, code, *at_s, *is_guest);
                 if self.expelled().contains(&node) {
                     self.stored.guests.cancel_code_of(node);
                 }
@@ -316,7 +342,12 @@ impl Admission {
             | Claim::Profile(..)
             | Claim::Seen(_)
             | Claim::Renamed(..)
-            | Claim::Forgotten(_) => {}
+            | Claim::Forgotten(_)
+            | Claim::Grouped { .. }
+            | Claim::CodeGroup { .. }
+            | Claim::Named { .. }
+            | Claim::Assigned { .. }
+            | Claim::Retired(_) => {}
         }
     }
 
@@ -335,7 +366,12 @@ impl Admission {
 
     /// Numbers the name of a returning guest, if another machine has got it in the meantime.
     fn rename_if_taken(&mut self, node: NodeId) {
-        let Some(Claim::Invited { code, at_s, .. }) = self.announcement(node).map(|own| &own.claim)
+        let Some(Claim::Invited {
+            code,
+            at_s,
+            is_guest,
+            ..
+        }) = self.announcement(node).map(|own| &own.claim)
         else {
             return;
         };
@@ -349,6 +385,7 @@ impl Admission {
                 name: names::free_name(name, false, &taken_names(&machines)),
                 code: code.clone(),
                 at_s: at_s.saturating_add(1),
+                is_guest: *is_guest,
             };
             self.state(node, claim);
         }

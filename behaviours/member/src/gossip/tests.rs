@@ -88,6 +88,7 @@ impl TestNet {
                 uses_left: u32::MAX,
                 expires_s: u64::MAX,
                 is_cancelled: false,
+                is_guest: false,
             };
             server.invite(0, invitation).unwrap();
         });

@@ -5,8 +5,8 @@ use opus_core::testing::Golden;
 use super::*;
 use crate::statement::Claim;
 
-fn certificate() -> Proof {
-    Proof::sign(key().permit(id(1)), &id(2).0, &[1; 32])
+fn certificate() -> Certificate {
+    Certificate::sign(key().permit(id(1)), id(2), false, &[1; 32])
 }
 
 /// A node of any wire must pass the admission, so not even a new number permits a change here. A
@@ -72,12 +72,34 @@ fn claims_keep_their_golden_bytes() {
                 name: Some("laptop".to_owned()),
                 code: Some(code()),
                 at_s: 1,
+                is_guest: false,
             },
             Claim::CodeEnded(code()),
             Claim::Profile(description, 2),
             Claim::Seen(3),
             Claim::Renamed("attic".to_owned(), 4),
             Claim::Forgotten(5),
+            Claim::Grouped {
+                group: "staff".to_owned(),
+                is_in: true,
+                at_s: 6,
+            },
+            Claim::CodeGroup {
+                code: code(),
+                group: "staff".to_owned(),
+                uses: 2,
+            },
+            Claim::Named {
+                name: "db".to_owned(),
+                owner: [7; 32].into(),
+                at_s: 8,
+            },
+            Claim::Assigned {
+                name: "db".to_owned(),
+                owner: Some([9; 32].into()),
+                at_s: 10,
+            },
+            Claim::Retired(11),
             Claim::Expelled,
         ])
         .check();

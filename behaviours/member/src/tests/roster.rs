@@ -37,6 +37,7 @@ fn labelled(at: &mut TestNode, secret: u8, label: &str, uses_left: u32) -> Ticke
         uses_left,
         expires_s: EXPIRY,
         is_cancelled: false,
+        is_guest: false,
     };
     at.1.invite(0, invitation).unwrap();
     ticket

@@ -10,11 +10,12 @@ use std::{
 };
 
 use opus_apps::{
-    Access, App, EXPIRY_TOLERANCE_S, Permit, PermitClaim, PermitError, PermitRole, Proof, Spec,
+    Access, App, EXPIRY_TOLERANCE_S, Permit, PermitClaim, PermitError, PermitRole, Proof,
+    RosterView, Spec,
 };
 use opus_core::{Contact, Deadline, NodeId, OverlayId, Time};
 
-pub(crate) use self::roots::RootReview;
+pub(crate) use self::{programs::denial, roots::RootReview};
 use super::{
     clients::UnknownClients,
     exchange::{Command, Event},
@@ -120,6 +121,8 @@ struct Holder {
     overlay: OverlayId,
     role: Role,
     claims: Vec<PermitClaim>,
+    /// Whether the node itself serves hosted content with it.
+    holds_content: bool,
     /// For a replica that attached as private: the revoked nodes of the last private spec. They
     /// stay refused if the next version lacks `connect` and `revoked` by mistake.
     private: Option<BTreeSet<NodeId>>,
@@ -185,7 +188,7 @@ impl Permits {
                 revoked.clone_from(&spec.revoked);
             }
         }
-        let access = spec.and_then(|spec| Some((spec.access?, spec.revoked.clone())));
+        let access = spec.and_then(|spec| Some((spec.access.clone()?, spec.revoked.clone())));
         let before = match access.clone() {
             Some(access) => self.tables.insert(overlay, access),
             None => self.tables.remove(&overlay),
@@ -197,9 +200,29 @@ impl Permits {
                 .retain(|overlay, _| self.tables.contains_key(overlay));
             self.expire(directory);
         }
-        // A new kind changes the role that senders need.
-        if before.or(access).is_some() {
+        // A new kind changes the role that senders need, and content who may serve.
+        if before.or(access).is_some() || !self.lapsed(directory, overlay).is_empty() {
             self.changed(overlay);
+        }
+    }
+
+    /// Reviews each application in which the directory's new roster changes a node's rights.
+    pub(crate) fn on_roster(&mut self, directory: &Directory, before: &RosterView) {
+        let after = directory.roster();
+        let moved = before.moved_nodes(after);
+
+        for App { spec, overlay, .. } in directory.iter().map(|known| &known.app) {
+            let rights = |node, roster: &RosterView| {
+                let roles = PermitRole::ALL.map(|role| spec.admits(node, role, roster));
+                (
+                    roles,
+                    spec.admits_client(node, roster),
+                    spec.excludes(node, roster),
+                )
+            };
+            if (moved.iter()).any(|&node| rights(node, before) != rights(node, after)) {
+                self.changed(*overlay);
+            }
         }
     }
 
@@ -222,9 +245,11 @@ impl Permits {
         node: NodeId,
         role: PermitRole,
     ) -> bool {
-        let spec = directory.spec(overlay);
-        !spec.is_some_and(|spec| spec.requires(role))
-            || self.store.best(overlay, node, role).is_some()
+        let roster = directory.roster();
+        directory.spec(overlay).is_none_or(|spec| {
+            spec.admits(node, role, roster)
+                || (self.store.best(overlay, node, role).is_some() && !spec.excludes(node, roster))
+        })
     }
 
     /// Returns whether `node` may send, or serve if the application is a service. A root needs the
@@ -245,13 +270,25 @@ impl Permits {
         self.store.best(overlay, node, role)
     }
 
+    /// Returns the permit in this node's proofs: the owner's, or its own if the audience names it.
+    fn proving_permit(&self, directory: &Directory, overlay: OverlayId) -> Option<Permit> {
+        let app = restricted(directory, overlay)?;
+        if app
+            .spec
+            .admits(self.me, app.spec.sending_role(), directory.roster())
+        {
+            return Some(Permit::sign_own(app, &self.network, &self.config.secret));
+        }
+        self.sending_permit(directory, overlay, self.me).cloned()
+    }
+
     fn prove(
         &self,
         directory: &Directory,
         overlay: OverlayId,
         statement: &[u8],
     ) -> Option<Box<Proof>> {
-        let permit = self.sending_permit(directory, overlay, self.me)?.clone();
+        let permit = self.proving_permit(directory, overlay)?;
         Some(Box::new(Proof::sign(
             permit,
             statement,
@@ -259,17 +296,24 @@ impl Permits {
         )))
     }
 
+    /// Returns whether `node` may send or serve, and has signed `statement` if the audience is narrow.
     fn accept_proof(
         &mut self,
-        app: &App,
+        directory: &Directory,
+        overlay: OverlayId,
         node: NodeId,
         statement: &[u8],
         proof: Option<&Proof>,
     ) -> bool {
-        proof.is_some_and(|proof| {
-            self.accept(app, proof.permit(), node, app.spec.sending_role())
-                && proof.covers(statement)
-        })
+        let is_proven = restricted(directory, overlay).is_none_or(|app| {
+            proof.is_some_and(|proof| {
+                let permit = proof.permit();
+                (self.accept(app, permit, node, app.spec.sending_role())
+                    || permit.is_own_of(node, app, &self.network))
+                    && proof.covers(statement)
+            })
+        });
+        is_proven && self.may_send(directory, overlay, node)
     }
 
     /// Verifies a permit from a peer, and keeps it. An invalid one is no offence, because clocks
@@ -373,7 +417,7 @@ fn app(directory: &Directory, overlay: OverlayId) -> Option<&App> {
     directory.get(overlay).map(|known| &known.app)
 }
 
-/// Returns the application if its senders, and therefore its root, need permits.
+/// Returns the application if the audience of its senders, and so of its root, is narrow.
 fn restricted(directory: &Directory, overlay: OverlayId) -> Option<&App> {
     app(directory, overlay).filter(|app| app.spec.requires(app.spec.sending_role()))
 }

@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use opus_apps::{
-    Access, Allowed, AppKind, AppRef, Permit, PermitClaim, PermitRole, SignedApp, Spec, overlay_of,
-    owner_of,
+    Access, AppKind, AppRef, Audience, Permit, PermitClaim, PermitRole, SignedApp, Spec,
+    overlay_of, owner_of,
 };
 use opus_core::{
     Contact, Input, Machine, NodeId, Offence, Output, OverlayId, Time,
@@ -304,7 +304,7 @@ fn dropped_proofs_are_fetched_without_a_new_epoch() {
 #[test]
 fn root_refuses_a_receiver_without_a_permit() {
     let private = Access {
-        receive: Allowed::Owner,
+        receive: Audience::OWNER,
         ..Access::default()
     };
     let mut world = World::new(AppKind::Multicast, Some(private));
@@ -361,7 +361,7 @@ fn missing_permit_of_a_replica_is_fetched() {
 fn private_replica_admits_only_a_valid_permit_until_it_lapses() {
     use PermitRole::{Receive, Send, Serve};
     let mut private = Access::OWNER_ONLY;
-    private.connect = Allowed::Owner;
+    private.connect = Audience::OWNER;
     let valid = permit(1, Receive, 1, Some(200));
     for (node, shown, is_admitted) in [
         (1, permit(1, Serve, 1, Some(200)), true),
@@ -376,7 +376,7 @@ fn private_replica_admits_only_a_valid_permit_until_it_lapses() {
     ] {
         let mut world = World::restricted(AppKind::Service);
         world.spec.revoked.insert(id(3));
-        world.update(Some(private));
+        world.update(Some(private.clone()));
         world.net.run_for(100 * SECOND);
         let (overlay, node) = (overlay(), id(node));
         // A request for each client would count as a flood.
@@ -398,7 +398,7 @@ fn private_replica_admits_only_a_valid_permit_until_it_lapses() {
 #[test]
 fn replica_fetches_a_renewed_permit_before_the_old_one_lapses() {
     let mut private = Access::OWNER_ONLY;
-    private.connect = Allowed::Owner;
+    private.connect = Audience::OWNER;
     let mut world = World::new(AppKind::Service, Some(private));
     let (overlay, node) = (overlay(), id(1));
     for until_s in [Some(100), None] {

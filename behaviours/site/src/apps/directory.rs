@@ -3,7 +3,9 @@
 //! Anti-entropy replicates this state. Specs and root announcements of a higher order
 //! replace lower ones, so two directories agree after they have exchanged digests.
 
-use opus_apps::{App, AppRef, Precedence, SignedApp, SignedError, Spec, overlay_of};
+use std::sync::Arc;
+
+use opus_apps::{App, AppRef, Precedence, RosterView, SignedApp, SignedError, Spec, overlay_of};
 use opus_core::{BoundedMap, OverlayId};
 use opus_model::{Class, audience::Audience, grant::Grant, utility::Curve};
 
@@ -29,6 +31,7 @@ pub(crate) struct Directory {
     /// Never evicted, and not listed.
     charter: Option<AppRef>,
     names: Names,
+    roster: Arc<RosterView>,
     evicted: Evicted,
     pub(crate) refreshes: Refreshes,
     /// Counts the changes of [`Directory::local`].
@@ -83,6 +86,8 @@ pub(crate) enum Rejected {
     Bad(SignedError),
     /// The spec is valid, but its version is not higher than the known one.
     Stale { have: u64 },
+    /// The spec is valid, but cannot be deployed in this network, for this reason.
+    Unfit(&'static str),
     /// The directory is full.
     Full,
 }
@@ -94,6 +99,7 @@ impl Directory {
             apps: BoundedMap::new(apps_max + usize::from(charter.is_some())),
             charter,
             names: Names::default(),
+            roster: Arc::default(),
             evicted: Evicted::default(),
             refreshes: Refreshes::default(),
             revision: 0,
@@ -101,7 +107,7 @@ impl Directory {
     }
 
     /// Stores a signed spec if it is valid and newer than the known one. A local deployment also
-    /// reserves the application's place, and pins its name unless that is pinned already.
+    /// reserves the application's place, and in an open network pins its name if that is free.
     pub(crate) fn offer(&mut self, bytes: &[u8], origin: Origin) -> Result<Offered, Rejected> {
         let offered = self.store(bytes, origin)?;
         let (Offered::Known(overlay) | Offered::Fresh { overlay, .. }) = offered;
@@ -110,7 +116,9 @@ impl Directory {
         {
             // A spec that is retired at once would otherwise hold its place forever.
             known.local_claim = (!known.app.spec.retired).then_some(Claim::Reserved);
-            self.revision += u64::from(self.names.pin_if_free(&known.app.app));
+            if !self.roster.is_closed {
+                self.revision += u64::from(self.names.pin_if_free(&known.app.app));
+            }
         }
         Ok(offered)
     }
@@ -125,8 +133,13 @@ impl Directory {
         if let Some((&overlay, _)) = known {
             return Ok(Offered::Known(overlay));
         }
-        let app = signed.verify(&self.network).map_err(Rejected::Bad)?;
+        let mut app = signed.verify(&self.network).map_err(Rejected::Bad)?;
         let overlay = app.overlay;
+        if matches!(origin, Origin::Local | Origin::DryRun) {
+            self.check_fit(&app)?;
+        }
+        app.spec.retired |= self.roster.retired.contains(&overlay);
+
         let replaced = self.replaces(&app, origin)?;
         // Specs from peers skip this check, or nodes that saw different versions would diverge.
         if let (Origin::Local | Origin::DryRun, Some(old)) = (origin, &replaced) {
@@ -161,6 +174,38 @@ impl Directory {
             .insert(overlay, known)
             .map_err(|_| Rejected::Full)?;
         Ok(Offered::Fresh { overlay, replaced })
+    }
+
+    fn check_fit(&self, app: &App) -> Result<(), Rejected> {
+        if self.roster.retired.contains(&app.overlay) {
+            let why = "the network's key has retired this application; use another name or key";
+            Err(Rejected::Unfit(why))
+        } else if app.spec.needs_roster() && !self.roster.is_closed {
+            let why = "this network is open, so it has neither members nor groups";
+            Err(Rejected::Unfit(why))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Adopts a new view. Returns the earlier one, and the applications that it retires.
+    pub(crate) fn set_roster(
+        &mut self,
+        roster: Arc<RosterView>,
+    ) -> (Arc<RosterView>, Vec<OverlayId>) {
+        let mut retired = Vec::new();
+        for overlay in &roster.retired {
+            if let Some(known) = self.apps.get_mut(overlay)
+                && !std::mem::replace(&mut known.app.spec.retired, true)
+            {
+                retired.push(*overlay);
+            }
+        }
+        (std::mem::replace(&mut self.roster, roster), retired)
+    }
+
+    pub(crate) const fn roster(&self) -> &Arc<RosterView> {
+        &self.roster
     }
 
     /// Returns the version that `app` replaces, if any, or an error if `app` may not replace it.
@@ -255,18 +300,19 @@ impl Directory {
         }
     }
 
-    /// Finds the application that `app` refers to. A short name means its pin, or else the only
-    /// application of that name.
+    /// Finds the application that `app` refers to. A short name means its pin or its claim. Unless
+    /// the roster reserves it, it otherwise means the only application of that name.
     ///
     /// Errors: [`Refusal::NotFound`], [`Refusal::Ambiguous`].
     pub(crate) fn find(&self, app: &AppRef) -> Result<&KnownApp, Refusal> {
-        let app = self.names.expand(app);
+        let app = self.names.expand(app, &self.roster);
         let matches = |known: &&KnownApp| app.matches(&known.app.app);
         let matching: Vec<_> = match app.owner {
             Some(owner) => {
                 let known = self.apps.get(&overlay_of(&app.name, &owner));
                 known.into_iter().filter(matches).collect()
             }
+            None if !app.names_owner() && self.roster.names.contains_key(&app.name) => Vec::new(),
             None => self.iter().filter(matches).take(CANDIDATES_MAX).collect(),
         };
         match matching[..] {
@@ -279,7 +325,7 @@ impl Directory {
         }
     }
 
-    /// Records a local use of `app`, and pins a short name that has exactly one meaning.
+    /// Records a local use of `app`. In an open network, pins a short name that has one meaning.
     ///
     /// Returns the name if its spec may have found no place here, and must be requested again.
     pub(crate) fn use_name(&mut self, app: &AppRef) -> Option<AppRef> {
@@ -287,13 +333,13 @@ impl Directory {
             Ok(overlay) => {
                 let known = self.apps.get_mut(&overlay)?;
                 known.local_claim = known.local_claim.max(Some(Claim::Requested));
-                if !app.names_owner() {
+                if !app.names_owner() && !self.roster.is_closed {
                     self.revision += u64::from(self.names.pin_if_free(&known.app.app));
                 }
                 None
             }
             Err(Refusal::NotFound(_)) => {
-                let app = self.names.expand(app);
+                let app = self.names.expand(app, &self.roster);
                 (self.names.wait_for(&app) && self.apps.is_full()).then_some(app)
             }
             Err(_) => None,
@@ -464,6 +510,7 @@ impl From<Rejected> for Refusal {
         match rejected {
             Rejected::Bad(error) => Self::Spec(error.to_string()),
             Rejected::Stale { have } => Self::Version { have },
+            Rejected::Unfit(why) => Self::Spec(why.to_owned()),
             Rejected::Full => Self::Full("applications"),
         }
     }

@@ -1,13 +1,15 @@
 //! The part of the directory that belongs to this node alone, and the commands that change it.
 
-use opus_apps::AppRef;
+use std::sync::Arc;
+
+use opus_apps::{AppRef, RosterView};
 use opus_core::OverlayId;
 
 /// A local request to the directory.
 #[derive(Clone, Debug)]
 pub enum DirectoryCommand {
-    /// A program or client uses this name. A short name is pinned if it matches exactly one
-    /// application, and the application is protected from floods of specs.
+    /// A program or client uses this name. In an open network, a short name is pinned if it matches
+    /// exactly one application. The application is protected from floods of specs.
     Use(AppRef),
     /// Pins the short name of this application, in place of an earlier pin. Has no effect if the
     /// table is full.
@@ -18,6 +20,8 @@ pub enum DirectoryCommand {
     Restore(LocalDirectory),
     /// Offers a signed spec that an earlier run stored. Unlike a deployment, it pins no name.
     RestoreSpec(Vec<u8>),
+    /// The roster of a closed network has changed. Send it before the specs.
+    Roster(Arc<RosterView>),
     /// Asks a few peers for their spec of an application; see [`crate::Site::refresh_progress`].
     Refresh {
         /// A number that no other refresh has.

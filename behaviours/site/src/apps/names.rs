@@ -1,8 +1,9 @@
 //! Local names: the application that a name without an owner means at this node.
 //!
-//! Only local requests change the table, so no other node can take a name.
+//! Only local requests change the pins, so no other node can take a name. In a closed network, a
+//! name without a pin means what the roster binds it to.
 
-use opus_apps::AppRef;
+use opus_apps::{AppRef, RosterView, overlay_of};
 use opus_core::{BoundedMap, BoundedQueue};
 
 /// Maximum pinned names. Overflow: further names work only while they are unique.
@@ -30,14 +31,16 @@ impl Default for Names {
 }
 
 impl Names {
-    /// Adds the pinned owner to a name that lacks it, or that has its first letters.
-    pub(super) fn expand(&self, app: &AppRef) -> AppRef {
-        let pin = self
-            .pins
-            .get(&app.name)
-            .map(|&it| AppRef::new(&app.name, it));
-        pin.filter(|pin| app.matches(pin))
-            .unwrap_or_else(|| app.clone())
+    /// Adds the pinned or claimed owner to a name that lacks it, or that has its first letters.
+    pub(super) fn expand(&self, app: &AppRef, roster: &RosterView) -> AppRef {
+        let pinned = self.pins.get(&app.name).copied().filter(|owner| {
+            !roster.expelled_owners.contains(owner)
+                && !roster.retired.contains(&overlay_of(&app.name, owner))
+        });
+        let owners = pinned.into_iter().chain(roster.owner_of(&app.name));
+        let mut meanings = owners.map(|owner| AppRef::new(&app.name, owner));
+        let meant = meanings.find(|full| app.matches(full));
+        meant.unwrap_or_else(|| app.clone())
     }
 
     /// Pins the name of `app`, in place of an earlier pin. Returns whether the table changed.

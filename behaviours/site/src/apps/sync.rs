@@ -44,6 +44,12 @@ pub(crate) fn deploy(ctx: &mut Ctx, id: u64, signed: &[u8], dry_run: bool) -> Op
     } else {
         Origin::Local
     };
+    if ctx.is_guest(ctx.me.id) {
+        let reason = Refusal::Denied("this machine is a guest, and so cannot deploy".to_owned());
+        ctx.emit(Event::Refused { id, reason });
+        return None;
+    }
+
     match ctx.directory.offer(signed, origin) {
         Ok(_) if dry_run => confirm_dry_run(ctx, id, signed),
         Ok(Offered::Known(overlay)) => confirm(ctx, id, overlay),
@@ -80,12 +86,8 @@ fn confirm_dry_run(ctx: &mut Ctx, id: u64, signed: &[u8]) {
     }
 }
 
-/// Handles a local request to the directory. Returns the change if it brings a new spec.
-pub(crate) fn on_command(
-    ctx: &mut Ctx,
-    now: Time,
-    command: DirectoryCommand,
-) -> Option<SpecChange> {
+/// Handles a local request to the directory. Returns the changes of specs.
+pub(crate) fn on_command(ctx: &mut Ctx, now: Time, command: DirectoryCommand) -> Vec<SpecChange> {
     match command {
         DirectoryCommand::Use(app) => use_name(ctx, &app),
         DirectoryCommand::Pin(app) => {
@@ -99,11 +101,22 @@ pub(crate) fn on_command(
             if let Ok(Offered::Fresh { overlay, replaced }) =
                 ctx.directory.offer(&signed, Origin::Idle)
             {
-                return Some(spread_spec(ctx, overlay, replaced.as_deref(), None));
+                return vec![spread_spec(ctx, overlay, replaced.as_deref(), None)];
             }
         }
+        DirectoryCommand::Roster(roster) => {
+            let (before, retired) = ctx.directory.set_roster(roster);
+            ctx.access.on_roster(&ctx.directory, &before);
+            let change = |overlay| SpecChange {
+                overlay,
+                retired: true,
+                knob_milli: None,
+                class_changed: false,
+            };
+            return retired.into_iter().map(change).collect();
+        }
     }
-    None
+    Vec::new()
 }
 
 fn refresh(ctx: &mut Ctx, now: Time, id: u64, overlay: OverlayId) {
@@ -157,7 +170,12 @@ pub(crate) fn on_spec(
         Err(Rejected::Bad(SignedError::Signature)) => ctx.penalise(from, Offence::Forged),
         // A spec that fails validation here may be valid in a newer release, so it is no offence.
         Ok(Offered::Known(_))
-        | Err(Rejected::Bad(SignedError::Spec(_)) | Rejected::Stale { .. } | Rejected::Full) => {}
+        | Err(
+            Rejected::Bad(SignedError::Spec(_))
+            | Rejected::Stale { .. }
+            | Rejected::Unfit(_)
+            | Rejected::Full,
+        ) => {}
     }
     None
 }

@@ -1,5 +1,6 @@
 //! Consequences of changed permits for attachments, roots, senders and replicas.
 
+use opus_apps::AppKind;
 use opus_core::{OverlayId, Time};
 
 use super::Site;
@@ -70,7 +71,10 @@ fn review(site: &mut Site, now: Time, overlay: OverlayId) {
         membership.configure_mesh(ctx);
     });
     // The node then reviews its replicas' clients, which may outlast the membership.
-    if site.memberships.get(overlay).is_some() || site.is_private(overlay) {
+    let is_service = site
+        .spec(overlay)
+        .is_some_and(|spec| spec.kind == AppKind::Service);
+    if site.memberships.get(overlay).is_some() || is_service {
         site.ctx.emit(Event::Members { overlay });
     }
     site.router().on_permits_changed(now, overlay);

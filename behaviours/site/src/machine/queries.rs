@@ -101,12 +101,40 @@ impl Site {
         Some(sender.map_or(self.ctx.me.id, |it| it.id))
     }
 
-    /// Returns whether `node` may take `role` in `overlay`: the spec requires no permit for it, or
-    /// this node has seen a valid one.
+    /// Returns whether `node` may take `role` in `overlay`: the audience includes it, or this node
+    /// has seen its permit.
     pub fn allows(&self, overlay: OverlayId, node: NodeId, role: PermitRole) -> bool {
         self.ctx
             .access
             .allows(&self.ctx.directory, overlay, node, role)
+    }
+
+    /// Returns the guests, groups and names of a closed network.
+    pub const fn roster(&self) -> &std::sync::Arc<opus_apps::RosterView> {
+        self.ctx.directory.roster()
+    }
+
+    /// Returns whether this node is a guest of its network.
+    pub fn is_guest(&self) -> bool {
+        self.ctx.is_guest(self.ctx.me.id)
+    }
+
+    /// Errors: this node is a guest, and takes no role in `app`. Lists then omit it.
+    pub fn check_visible(&self, app: &opus_apps::App) -> Result<(), Refusal> {
+        let (me, roster) = (self.ctx.me.id, self.roster());
+        if !self.is_guest() || app.spec.admits_in_any_role(me, roster) {
+            return Ok(());
+        }
+        let denial = crate::access::denial(app, roster, me, "use it", None);
+        Err(Refusal::Denied(denial))
+    }
+
+    /// Checks that the short name of `app` means that application, or that this node may claim it.
+    pub fn check_claim(&self, name: &str, owner: &[u8; 32]) -> Result<(), opus_apps::NameTaken> {
+        let mut apps = self.ctx.directory.iter().map(|known| &known.app);
+        let has_namesake = apps
+            .any(|app| app.spec.name == name && !app.spec.retired && app.signed.owner() != owner);
+        (self.roster()).check_claim(name, owner, self.ctx.me.id, has_namesake)
     }
 
     /// Returns whether the spec or a local replica makes a service private.
@@ -122,7 +150,7 @@ impl Site {
             .may_connect(&self.ctx.directory, service, node)
     }
 
-    /// Errors: the service is private, and none of a local client's encoded `permits` is valid.
+    /// Errors: this node is outside the audience, and none of a local client's encoded `permits` is valid.
     pub fn check_client(&self, service: OverlayId, permits: &[Vec<u8>]) -> Result<(), Refusal> {
         self.ctx
             .access

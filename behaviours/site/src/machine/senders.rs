@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use opus_apps::PermitRole;
 use opus_apps::{AppKind, Spec};
 use opus_core::{OverlayId, Time};
 use opus_model::Class;
@@ -156,14 +157,15 @@ pub(super) fn detach(site: &mut Site, now: Time, overlay: OverlayId, att: u32) {
 /// Keeps this node in the overlay after its programs, because a receiver still fetches a file.
 pub(super) fn on_file_requested(site: &mut Site, now: Time, overlay: OverlayId) {
     // A permit to stay ends with its program.
-    let is_open = site.spec(overlay).is_some_and(|spec| spec.access.is_none());
+    let is_admitted = (site.spec(overlay))
+        .is_some_and(|spec| spec.admits(site.ctx.me.id, PermitRole::Receive, site.roster()));
     let Some(membership) = site.memberships.get_mut(overlay) else {
         return;
     };
 
     if membership.is_rooted() {
         prolong_draining(site, now, overlay);
-    } else if is_open && membership.programs.needs_tree() && !site.ctx.draining {
+    } else if is_admitted && membership.programs.needs_tree() && !site.ctx.draining {
         membership.programs.serves_file = true;
         site.ctx
             .timers

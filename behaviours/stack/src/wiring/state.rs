@@ -283,10 +283,11 @@ impl Wiring {
         node.command(MachineCommand::Dicast(self.hierarchy.leave()));
     }
 
-    /// An agent must accept the connections of its members, and have the uplink for them.
+    /// An agent must accept the connections of its members, have the uplink for them, and be no guest.
     fn update_fitness(&mut self, node: &mut dyn WiredNode) {
-        let is_narrow = node.machines().site.is_narrow();
-        let change = self.hierarchy.set_fit(self.is_dialable && !is_narrow);
+        let site = node.machines().site;
+        let is_fit = self.is_dialable && !site.is_narrow() && !site.is_guest();
+        let change = self.hierarchy.set_fit(is_fit);
         deliver(node, change, MachineCommand::Dicast);
     }
 

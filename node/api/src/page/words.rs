@@ -214,6 +214,8 @@ pub(crate) fn name_order(name: &str) -> (String, Option<u64>) {
 pub fn machine_name(machine: &MachineLine) -> String {
     match (&machine.name, &machine.host) {
         (Some(name), _) if machine.name_shared => format!("{name} (ambiguous)"),
+        (Some(name), _) if machine.guest => format!("{name} (guest)"),
+        (None, _) if machine.guest => "(guest)".to_owned(),
         (Some(name), _) => name.clone(),
         (None, Some(host)) => format!("{host} (unconfirmed)"),
         (None, None) => "-".to_owned(),

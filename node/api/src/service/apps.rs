@@ -1,13 +1,17 @@
-//! `app.deploy`, `app.update`, `app.retire`, `app.program`, `app.list` and `app.show`.
+//! `app.deploy`, `app.update`, `app.retire`, `app.program`, `app.permit`, `app.list` and `app.show`.
 
 use std::io;
 
 use bytes::Bytes;
-use opus_apps::{AppKind, SPEC_BYTES_MAX, SignedApp, Spec};
+use opus_apps::{AppKind, Permit, SPEC_BYTES_MAX, SignedApp, Spec};
 use opus_core::{OverlayId, codec};
 use opus_fetch::{Digest, module::ITEM_BYTES_MAX};
-use opus_ipc::message::{
-    AppLine, AppList, AppView, Code, Deployed, Edge, Fault, FlowLine, Kind as IpcKind, ProgramKept,
+use opus_ipc::{
+    message::{
+        AppLine, AppList, AppPermit, AppView, Code, Deployed, Edge, Empty, Fault, FlowLine,
+        Kind as IpcKind, ProgramKept, Role,
+    },
+    serve::Conn,
 };
 use opus_overlay::Status;
 use opus_relay::{FlowId, FlowStats, Forward};
@@ -42,6 +46,13 @@ pub(super) async fn deploy(
     {
         specs.deployed_here(*signed.owner(), &ctx.handle).await;
     }
+    if !dry_run && let Some(gatekeeper) = ctx.handle.gatekeeper() {
+        let app = app.clone();
+        ctx.handle.ask(move |core| core.claim_name(&app)).await?;
+        // `status` reports a failed write.
+        drop(gatekeeper.flush().await);
+    }
+
     Ok(Deployed {
         app: app.to_string(),
         version,
@@ -88,6 +99,33 @@ pub(super) async fn program(ctx: &ServiceCtx, program: Vec<u8>) -> Result<Progra
     Ok(ProgramKept { digest })
 }
 
+/// Stores a permit for the caller. An admin's serves all users of the machine, unless it would let
+/// them into a narrow audience.
+pub(super) async fn permit(
+    ctx: &ServiceCtx,
+    conn: &Conn,
+    params: AppPermit,
+) -> Result<Empty, Fault> {
+    let app = parse_app(&params.app)?;
+    let permit = Permit::decode(&Permit::input_bytes(&params.permit));
+    let permit = permit.map_err(|error| Fault::new(Code::BadRequest, error.to_string()))?;
+
+    let verify = move |core: &mut Core| {
+        let row = core.site().app(&app).map_err(refused)?;
+        if !core.is_valid_permit(&row.app.app, &permit) {
+            let msg = format!("the permit is not valid for {app} at this node");
+            return Err(Fault::new(Code::Denied, msg));
+        }
+        Ok((permit, row.app.spec.users().is_narrow()))
+    };
+    let (permit, is_narrow) = ctx.handle.ask(verify).await??;
+
+    let is_for_all = conn.peer.role == Role::Admin && !is_narrow;
+    let uid = if is_for_all { None } else { conn.peer.uid };
+    ctx.process.permits.keep(uid, permit).await;
+    Ok(Empty {})
+}
+
 pub(super) async fn list(ctx: &ServiceCtx, params: AppList) -> Result<Vec<AppLine>, Fault> {
     let max = params
         .max
@@ -101,7 +139,9 @@ pub(super) async fn list(ctx: &ServiceCtx, params: AppList) -> Result<Vec<AppLin
             slots: f64::from(core.slots_of(row.app.overlay)),
             state: row.state.to_string(),
         };
-        core.site().apps().map(line).collect::<Vec<_>>()
+        let is_visible = |row: &opus_site::AppRow<'_>| core.site().check_visible(row.app).is_ok();
+        let rows = core.site().apps().filter(is_visible);
+        rows.map(line).collect::<Vec<_>>()
     };
     let mut lines = ctx.handle.ask(read).await?;
     lines.sort_by(|a, b| a.app.cmp(&b.app));
@@ -119,12 +159,17 @@ pub(super) async fn show(ctx: &ServiceCtx, app: &str) -> Result<AppView, Fault> 
 fn view(core: &mut Core, app: &opus_apps::AppRef) -> Result<AppView, Fault> {
     core.use_name(app);
     let row = core.site().app(app).map_err(refused)?;
+    core.site().check_visible(row.app).map_err(refused)?;
+
     let overlay = row.app.overlay;
-    let spec = codec::decode(
-        row.app.signed.spec_bytes(),
-        opus_ipc::wire::limits(SPEC_BYTES_MAX),
-    )
-    .map_err(|error| Fault::new(Code::Internal, format!("the spec does not decode: {error}")))?;
+    let mut bytes = row.app.signed.spec_bytes().to_vec();
+    // The owner has not signed a retirement by the network's key.
+    if core.site().roster().retired.contains(&overlay) {
+        bytes = codec::encode(&row.app.spec);
+    }
+    let spec = codec::decode(&bytes, opus_ipc::wire::limits(SPEC_BYTES_MAX)).map_err(|error| {
+        Fault::new(Code::Internal, format!("the spec does not decode: {error}"))
+    })?;
     let status = core.overlay().status(overlay);
     let members = row.members.unwrap_or_else(|| usize::from(status.is_some()));
     let knob = status

@@ -20,6 +20,7 @@ use crate::page::words::count;
 mod capacity;
 mod delivery;
 mod files;
+mod names;
 mod overlays;
 mod paths;
 mod permits;
@@ -51,6 +52,9 @@ pub(super) async fn run(ctx: &ServiceCtx, disk: &DiskProbe) -> Result<Vec<Check>
     }
     checks.extend(ctx.process.shares.as_ref().and_then(|it| it.check()));
     checks.extend(permits::check(ctx).await?);
+    let gatekeeper = ctx.handle.gatekeeper().cloned();
+    let lost = move |core: &mut Core| names::check(core.site(), gatekeeper.as_ref());
+    checks.extend(ctx.handle.ask(lost).await?);
     let gateways = ctx.tunnels.gateways();
     checks.extend(gateways.borrow().iter().map(|it| it.check.clone()));
     let blocked = ctx

@@ -40,8 +40,17 @@ pub(super) async fn list(handle: &Handle, query: MachinesQuery) -> Result<Machin
 
     let mut list = MachineList::default();
     list.in_doubt = gatekeeper.read().is_in_doubt(since_1970().as_secs());
-    let read = move |core: &mut Core| lines(core, &gatekeeper, after, PAGE_MAX);
-    list.machines = handle.ask(read).await?;
+    let read = move |core: &mut Core| {
+        core.sync_roster();
+        let (roster, me) = (core.site().roster(), core.me());
+        let is_shown = |group: &&String| !core.site().is_guest() || roster.is_in_group(me, group);
+        let groups = roster.groups.keys().filter(is_shown).cloned().collect();
+        (lines(core, &gatekeeper, after, PAGE_MAX), groups)
+    };
+    (list.machines, list.groups) = handle.ask(read).await?;
+    if after.is_some() {
+        list.groups.clear();
+    }
     list.next = list
         .machines
         .get(PAGE_MAX - 1)
@@ -49,7 +58,7 @@ pub(super) async fn list(handle: &Handle, query: MachinesQuery) -> Result<Machin
     Ok(list)
 }
 
-/// Returns up to `count` machines whose ids follow `after`.
+/// Returns up to `count` machines whose ids follow `after`. A guest lists only itself.
 pub(super) fn lines(
     core: &Core,
     gatekeeper: &Gatekeeper,
@@ -88,6 +97,7 @@ pub(super) fn lines(
     let page = records
         .into_iter()
         .filter(|record| Some(record.node) > after)
+        .filter(|record| !core.site().is_guest() || record.node == core.me())
         .take(count);
     page.map(|record| line(core, &admission, peers.get(&record.node), record))
         .collect()
@@ -292,6 +302,14 @@ fn line(
     line.in_charter = admission.listed().contains(&node);
     line.in_roster = admission.has_expulsion(node);
     line.changed = record.changed_s;
+
+    let roster = core.site().roster();
+    line.guest = roster.guests.contains(&node);
+    let groups = roster
+        .groups
+        .keys()
+        .filter(|group| roster.is_in_group(node, group));
+    line.groups = groups.cloned().collect();
     line
 }
 

@@ -1,7 +1,11 @@
-//! `name.list`, `name.set` and `name.forget`: the node's table of short names.
+//! `name.list`, `name.check`, `name.set` and `name.forget`: the node's table of short names.
 
-use opus_apps::AppRef;
-use opus_ipc::message::{Code, Empty, Fault, NameForget, NameLine, NameSet, Names};
+use std::collections::{BTreeMap, BTreeSet};
+
+use opus_apps::{AppRef, PeerName};
+use opus_ipc::message::{
+    Code, Empty, Fault, NameCheck, NameChecked, NameForget, NameLine, NameSet, Names,
+};
 use opus_runtime::Core;
 use opus_site::DirectoryCommand;
 
@@ -11,8 +15,27 @@ use super::{
 };
 
 pub(super) async fn list(ctx: &ServiceCtx) -> Result<Names, Fault> {
-    let names = ctx.handle.ask(|core| pins(core)).await?;
+    let names = ctx.handle.ask(meanings).await?;
     Ok(Names { names })
+}
+
+pub(super) async fn check(ctx: &ServiceCtx, params: &NameCheck) -> Result<NameChecked, Fault> {
+    let AppRef { name, owner, .. } = parse_app(&params.app)?;
+    let owner = owner.ok_or_else(|| Fault::new(Code::BadRequest, "the name lacks its owner"))?;
+
+    let read = move |core: &mut Core| {
+        core.sync_roster();
+        let (site, mut checked) = (core.site(), NameChecked::default());
+        if site.roster().is_closed {
+            let taken = site.check_claim(&name, &owner).err();
+            checked.taken = taken.map(|why| format!("the name {name} {why}"));
+            let record = site.roster().names.get(&name).copied().unwrap_or_default();
+            checked.claimant = record.claimant.map(|node| PeerName(node).to_string());
+            checked.changed = record.changed_s;
+        }
+        checked
+    };
+    Ok(ctx.handle.ask(read).await?)
 }
 
 /// Pins a name. The spec need not have arrived, so that a node can be prepared in advance.
@@ -88,6 +111,32 @@ async fn store(ctx: &ServiceCtx) -> Result<(), Fault> {
         return Err(Fault::new(Code::Internal, msg).help(problem.fix));
     }
     Ok(())
+}
+
+/// The pins, and in a closed network the present meaning of each known application's name.
+fn meanings(core: &mut Core) -> Vec<NameLine> {
+    core.sync_roster();
+    let site = core.site();
+    let pins = pins(core).into_iter();
+    let mut lines: BTreeMap<_, _> = pins.map(|line| (line.name.clone(), line)).collect();
+    if !site.roster().is_closed {
+        return lines.into_values().collect();
+    }
+
+    let names: BTreeSet<_> = site.apps().map(|row| &row.app.spec.name).collect();
+    for short in names.into_iter().flat_map(|name| name.parse::<AppRef>()) {
+        if let Ok(row) = site.app(&short)
+            && site.check_visible(row.app).is_ok()
+        {
+            let line = NameLine {
+                name: short.name.clone(),
+                app: row.app.app.to_string(),
+                retired: row.app.spec.retired,
+            };
+            lines.insert(short.name, line);
+        }
+    }
+    lines.into_values().collect()
 }
 
 fn pins(core: &Core) -> Vec<NameLine> {

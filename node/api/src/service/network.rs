@@ -100,6 +100,7 @@ fn apply(admission: &mut Admission, params: NetworkUpdate) -> Result<(), Fault> 
             uses_left: new.uses,
             expires_s: new.expires,
             is_cancelled: false,
+            is_guest: new.guest,
         };
         admission.invite(now_s, invitation).map_err(|error| {
             let code = match error {

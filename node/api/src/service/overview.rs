@@ -195,7 +195,7 @@ fn apps(core: &Core, is_closed: bool) -> Vec<AppOverview> {
     let mut rows: Vec<_> = core
         .site()
         .apps()
-        .filter(|it| !it.app.spec.retired)
+        .filter(|row| !row.app.spec.retired && core.site().check_visible(row.app).is_ok())
         .collect();
     rows.retain(|row| {
         let is_relevant = is_closed || core.subscription(row.app.overlay).is_some();

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{ArgGroup, Args};
 
 use super::address::Address;
-use crate::session::SessionArgs;
+use crate::{audience::AudienceArgs, session::SessionArgs};
 
 /// Options of `bridge`.
 #[derive(Args, Clone, Debug)]
@@ -31,6 +31,8 @@ pub(crate) struct BridgeArgs {
     /// Sign the frames of a new application, and refuse an existing one without signatures
     #[arg(long)]
     pub(super) signed: bool,
+    #[command(flatten)]
+    pub(super) audience: AudienceArgs,
     /// The owner's key, created if missing [default: opus/owner.key in the configuration directory]
     #[arg(long, value_name = "FILE", conflicts_with = "permit")]
     pub(super) key: Option<PathBuf>,

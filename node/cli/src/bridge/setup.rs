@@ -1,15 +1,13 @@
 //! Finds or deploys the application of a bridge, and the permit to use it.
 
-use std::path::Path;
-
 use opus_apps::{Access, AppKind, Delivery, PermitRole, Spec, SpecError};
 use opus_ipc::client::Client;
 
 use super::{address::Address, args::BridgeArgs};
 use crate::{
-    connect::view_of,
-    exit::{Exit, Failure},
-    owner::{OwnedApp, Owner, parse_permit},
+    exit::Failure,
+    owner::{Owner, parse_permit},
+    source::{SourceOptions, require_users},
 };
 
 /// Default of `--within`, ms.
@@ -24,8 +22,8 @@ pub(super) struct Setup {
     /// Its name; the full one if the owner's key was used.
     pub(super) app: String,
     pub(super) permit: Option<Vec<u8>>,
-    /// The command with which the owner admits another sending node, if that needs a permit.
-    permit_command: Option<String>,
+    /// Whether the owner has to admit another sending node.
+    restricts_senders: bool,
 }
 
 impl Setup {
@@ -36,20 +34,38 @@ impl Setup {
         let mut setup = Self {
             app: args.app.clone(),
             permit: args.permit.as_deref().map(parse_permit).transpose()?,
-            permit_command: None,
+            restricts_senders: false,
         };
-        if setup.permit.is_some() {
-            return Ok(setup);
+        let asked = args.audience.resolve(client).await?;
+        if asked.is_some() && args.input.is_none() {
+            return Err(Failure::usage(
+                "--to chooses the receivers, so it needs --in",
+            ));
         }
+
         let deployed = match (&args.key, args.input.is_some()) {
-            (key, true) => deploy(client, args, key.as_deref()).await?,
+            _ if setup.permit.is_some() => None,
+            (key, true) => {
+                let name = args.app.split('.').next().unwrap_or_default();
+                let spec =
+                    spec_for(name, args).map_err(|error| Failure::usage(error.to_string()))?;
+                let source = SourceOptions {
+                    app: &args.app,
+                    key: key.as_deref(),
+                    audience: &args.audience,
+                };
+                source.deploy(client, spec).await?
+            }
             (Some(key), false) => {
                 let owner = Owner::load(key)?;
                 let deployed = owner.find(client, &args.app).await?;
                 Some((owner, deployed))
             }
-            (None, false) => find_with_default_key(client, &args.app).await,
+            (None, false) => Owner::find_default(client, &args.app).await,
         };
+        if let (Some(asked), None) = (asked, &deployed) {
+            require_users(client, &args.app, &asked).await?;
+        }
         if let Some((owner, deployed)) = deployed {
             let sends = args.input.is_some() || args.both;
             let role = if sends {
@@ -60,9 +76,7 @@ impl Setup {
             if deployed.spec.access.is_some() {
                 setup.permit = Some(owner.permit(client, &deployed, role));
             }
-            if deployed.spec.requires(PermitRole::Send) {
-                setup.permit_command = Some(owner.permit_command(&deployed, PermitRole::Send));
-            }
+            setup.restricts_senders = deployed.spec.requires(PermitRole::Send);
             setup.app = deployed.app;
         }
         Ok(setup)
@@ -76,43 +90,15 @@ impl Setup {
             ..at
         };
         let command = format!("opus-node bridge {app} --out {out}");
-        match (&self.permit_command, both) {
-            (_, false) => format!("  receivers at any node:  {command}"),
-            (None, true) => format!("  the other side:  {command} --both"),
-            (Some(permit), true) => format!(
-                "  the other side:  {command} --both --permit PERMIT\n  its PERMIT:      {permit}"
+        match (self.restricts_senders, both) {
+            (_, false) => format!("  receivers:  {command}"),
+            (false, true) => format!("  the other side:  {command} --both"),
+            (true, true) => format!(
+                "  the other side:  {command} --both\n  \
+                 to admit it:     opus-node app access {app} --role send --add MACHINE"
             ),
         }
     }
-}
-
-/// Returns `None` for the full name of another owner's application, which may admit any source.
-async fn deploy(
-    client: &Client,
-    args: &BridgeArgs,
-    key: Option<&Path>,
-) -> Result<Option<(Owner, OwnedApp)>, Failure> {
-    let name = args.app.split('.').next().unwrap_or_default();
-    let spec = spec_for(name, args).map_err(|error| Failure::usage(error.to_string()))?;
-    let owner = Owner::open(key)?;
-    match owner.app(&args.app) {
-        Err(failure) if failure.exit == Exit::Denied && key.is_none() => return Ok(None),
-        checked => checked?,
-    };
-    let deployed = owner.deploy_unless_deployed(client, spec).await?;
-    Ok(Some((owner, deployed)))
-}
-
-/// The user's own key admits a receiver too, if it owns the application.
-async fn find_with_default_key(client: &Client, app: &str) -> Option<(Owner, OwnedApp)> {
-    let owner = Owner::load_default().ok()??;
-    let full = owner.app(app).ok()?.to_string();
-    // A short name means what the node resolves it to, which may be another owner's application.
-    if app != full && view_of(client, app).await.ok()?.app != full {
-        return None;
-    }
-    let deployed = owner.find(client, &full).await.ok()?;
-    Some((owner, deployed))
 }
 
 fn spec_for(name: &str, args: &BridgeArgs) -> Result<Spec, SpecError> {

@@ -41,6 +41,16 @@ pub(super) fn permit_holders(
     }
 }
 
+/// Signs the permits that the present hosts need after a change of the audiences.
+pub(crate) fn renew_holders(client: &Client, owner: &Owner, spec: &mut Spec) {
+    if spec.state.is_some() {
+        return permit_store_holders(client, owner, spec);
+    }
+    let hosts = spec.content.iter().flat_map(|content| &content.hosts);
+    let hosts = hosts.map(|host| host.node).collect();
+    permit_holders(client, owner, spec, hosts);
+}
+
 /// Makes each node of the store a holder, if the spec has a store. Former hosts thus serve until a
 /// move is complete.
 pub(crate) fn permit_store_holders(client: &Client, owner: &Owner, spec: &mut Spec) {

@@ -1,7 +1,7 @@
 //! The result of `deploy`, and the commands that may follow it.
 
 use opus_api::page::words::Unit;
-use opus_apps::{Release, Spec};
+use opus_apps::{PermitRole, Release, Spec};
 use opus_ipc::message::ContentLine;
 use serde_json::json;
 
@@ -33,6 +33,8 @@ pub(super) fn conclude(
     let keeps_store = table.is_some_and(|table| table.has_member(spread.client.welcome().id));
     let offline = if holders > 0 && copies > 0 && !keeps_store {
         ", so this node may go offline"
+    } else if copies == 0 && table.is_none() && spec.is_private() {
+        ", so this node must stay online; name others with --host"
     } else {
         ""
     };
@@ -51,12 +53,13 @@ pub(super) fn conclude(
         writeln!(to, "  holders:      {holders}{offline}")?;
 
         let forward = format!("opus-node forward {name} 8080:80");
+        let gateway = format!("opus-node gateway add {name} https://example.org");
         if spec.is_private() {
-            let permit = spread.owner.permit_command(app, "connect");
-            writeln!(to, "  clients:      {forward} --permit PERMIT")?;
-            writeln!(to, "  a permit:     {permit}")?;
+            writeln!(to, "  audience:     {}", spec.users())?;
+            writeln!(to, "  clients:      {forward}")?;
+            writeln!(to, "  browsers:     {gateway} --login")?;
+            writeln!(to, "  to admit:     opus-node app access {name} --add WHO")?;
         } else {
-            let gateway = format!("opus-node gateway add {name} https://example.org");
             writeln!(to, "  at any node:  {forward}")?;
             writeln!(to, "  public node:  {gateway}")?;
         }
@@ -67,14 +70,20 @@ pub(super) fn conclude(
 }
 
 /// The other nodes that should hold the release, without the former hosts of a store.
-fn wanted_copies(spec: &Spec) -> usize {
+pub(super) fn wanted_copies(spec: &Spec) -> usize {
     let Some(content) = &spec.content else {
         return 0;
     };
-    spec.state.as_ref().map_or(content.copies.into(), |table| {
-        let others = table.hosts.iter().filter(|&&host| host != content.node);
-        others.filter(|host| spec.may_be_hosted_by(host.0)).count()
-    })
+    let may_copy = |node| node != content.node.0 && spec.may_be_hosted_by(node);
+
+    if let Some(table) = &spec.state {
+        table.hosts.iter().filter(|host| may_copy(host.0)).count()
+    } else if spec.requires(PermitRole::Serve) {
+        let named = content.hosts.iter().filter(|host| may_copy(host.node));
+        named.count().min(content.copies.into())
+    } else {
+        content.copies.into()
+    }
 }
 
 fn warn_of_shortfall(spec: &Spec, lines: &[ContentLine], holders: usize, copies: usize) {
@@ -91,7 +100,7 @@ fn warn_of_shortfall(spec: &Spec, lines: &[ContentLine], holders: usize, copies:
     }
     warn(&if spec.state.is_some() {
         format!("{holders} of {copies} other hosts have this release; the rest fetch it later")
-    } else if spec.is_private() {
+    } else if spec.requires(PermitRole::Serve) {
         format!("{holders} of {copies} copies exist; name willing nodes with --host")
     } else if holders == 0 {
         "no other node is willing and able to host it, so this node serves it and must stay \

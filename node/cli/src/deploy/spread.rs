@@ -1,16 +1,16 @@
 //! Waits until the holders of a hosted service have its release.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use opus_apps::{Content, PeerName, Release, Spec};
 use opus_ipc::{client::Client, message::ContentLine};
 use tokio::time::Instant;
 
-use super::holders::permit_holders;
+use super::report::wanted_copies;
 use crate::{
     exit::{Exit, Failure},
     hosted,
-    output::{note, warn},
+    output::note,
     owner::{OwnedApp, Owner},
     state::down_hosts,
 };
@@ -29,8 +29,6 @@ pub(crate) struct Spread<'a> {
     pub(crate) client: &'a Client,
     pub(crate) owner: &'a Owner,
     pub(crate) release: Release,
-    /// Whether it makes the service private without `--host`. An update never adds a host unasked.
-    pub(crate) picks_hosts: bool,
 }
 
 impl Spread<'_> {
@@ -42,10 +40,7 @@ impl Spread<'_> {
         let mut down = Vec::new();
         loop {
             let view = self.client.content(Some(&app.app)).await?;
-            let content = self.content_in_force(app).await?;
-            if self.picks_hosts && content.hosts.len() <= content.copies.into() {
-                self.add_hosts(app, &content, &view.lines).await?;
-            }
+            self.content_in_force(app).await?;
             if !view.lines.is_empty() {
                 heard = Instant::now();
             }
@@ -95,38 +90,6 @@ impl Spread<'_> {
             .cloned()
             .ok_or_else(|| Failure::failed("another command has replaced this release meanwhile"))
     }
-
-    /// Adds willing nodes to the hosts of a private service.
-    async fn add_hosts(
-        &self,
-        app: &mut OwnedApp,
-        content: &Content,
-        lines: &[ContentLine],
-    ) -> Result<(), Failure> {
-        let mut hosts: BTreeSet<_> = content.hosts.iter().map(|host| host.node).collect();
-        for name @ PeerName(node) in lines
-            .iter()
-            .filter(|line| line.problem.is_none())
-            .filter_map(|line| line.node.parse().ok())
-        {
-            if hosts.len() <= content.copies.into()
-                && !app.spec.revoked.contains(&node)
-                && hosts.insert(node)
-            {
-                warn(&format!(
-                    "{name} hosts this service and can read it; choose the hosts with --host"
-                ));
-            }
-        }
-
-        let permit = |spec: &mut Spec| {
-            // Another command may have added a store, whose hosts only the owner chooses.
-            if spec.state.is_none() {
-                permit_holders(self.client, self.owner, spec, hosts.clone());
-            }
-        };
-        self.owner.amend(self.client, app, permit).await
-    }
 }
 
 /// The nodes that count for a deployment.
@@ -142,7 +105,7 @@ impl HolderRoll {
     fn new(spec: &Spec, mut lines: Vec<ContentLine>, down: &[String]) -> Self {
         let content = spec.content.as_deref();
         let (Some(table), Some(content)) = (spec.state.as_deref(), content) else {
-            let copies = content.map_or(0, |content| content.copies.into());
+            let copies = wanted_copies(spec);
             return Self { lines, copies };
         };
 

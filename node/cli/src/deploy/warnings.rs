@@ -8,8 +8,13 @@ use opus_ipc::{
 
 use crate::output::warn;
 
-/// Warns if the name of the new application `app` exists under another key.
+/// Warns if the name of the new application `app` exists under another key. In an open network, a
+/// refusal would let any stranger block a name.
 pub(crate) async fn of_namesake(client: &Client, app: &AppRef) -> Result<(), CallError> {
+    if client.machines(false).await.is_ok() {
+        return Ok(());
+    }
+
     let mut list = AppList::default();
     loop {
         let mut page = client.call(&list).await?;

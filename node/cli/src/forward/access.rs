@@ -25,7 +25,7 @@ pub(crate) struct AccessArgs {
     /// Permit for a private service; the node stores it, for later commands and for its gateways
     #[arg(long, value_name = "P", conflicts_with = "key")]
     permit: Option<String>,
-    /// The owner's key, to sign such a permit for this node
+    /// The owner's key, to sign such a permit for this node [default: your own, if it is the owner]
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
 }
@@ -48,6 +48,12 @@ impl AccessArgs {
             name = found.app;
         }
         let app = find_service(client, &name).await?;
+        if permit.is_none()
+            && is_private(client, &app).await
+            && let Some((owner, found)) = Owner::find_default(client, &app).await
+        {
+            permit = Some(owner.permit(client, &found, PermitRole::Receive));
+        }
         // A stranger's public service may have taken the short name.
         if let Some(permit) = &permit
             && !is_permit_for(permit, &app)

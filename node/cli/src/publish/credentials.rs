@@ -18,7 +18,7 @@ use crate::{
 /// Options for applications that require a permit.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct Credentials {
-    /// The owner's key, which signs a permit for this node
+    /// The owner's key, which signs a permit for this node [default: your own, if it is the owner]
     #[arg(long, value_name = "FILE", conflicts_with = "permit")]
     pub(crate) key: Option<PathBuf>,
     /// A permit for this node, from `opus-node app permit`
@@ -41,9 +41,16 @@ impl Credentials {
         if let Some(permit) = &self.permit {
             params.permit = Some(parse_permit(permit)?);
         }
-        if let Some(key) = &self.key {
-            let owner = Owner::load(key)?;
-            let deployed = owner.find(client, app).await?;
+        let owned = match (&self.key, &self.permit) {
+            (Some(key), _) => {
+                let owner = Owner::load(key)?;
+                let deployed = owner.find(client, app).await?;
+                Some((owner, deployed))
+            }
+            (None, None) => Owner::find_default(client, app).await,
+            (None, Some(_)) => None,
+        };
+        if let Some((owner, deployed)) = owned {
             let needed = if role == As::Sink {
                 PermitRole::Receive
             } else {

@@ -11,10 +11,13 @@ use super::{
     health::Check,
     port::{PortMap, ServerPort, ServerRange, check_distinct},
 };
-use crate::{exit::Failure, owner::parse_permit, session::SessionArgs};
+use crate::{audience::AudienceArgs, exit::Failure, owner::parse_permit, session::SessionArgs};
 
 /// Options of `share`.
 #[derive(Args, Clone, Debug)]
+#[command(
+    after_help = "A new name or port needs --to or --private. There, the variable OPUS_SHARE_TO stands for --to."
+)]
 pub(crate) struct ShareArgs {
     /// Ports of the server: 8080, or 80:8080 if clients request 80; add /udp for UDP. Also
     /// ranges (6000-6010), other hosts (80:nas.local:8080) and sockets (80:unix:/run/app.sock)
@@ -29,9 +32,10 @@ pub(crate) struct ShareArgs {
     /// Add a replica without the owner's key, with a permit from `app permit`
     #[arg(long, value_name = "P", conflicts_with = "key")]
     pub(super) permit: Option<String>,
-    /// Admit only nodes with a permit from `app permit --role connect`. Without it, every node of
-    /// the network can connect, unless the service is private already
-    #[arg(long)]
+    #[command(flatten)]
+    pub(super) audience: AudienceArgs,
+    /// Admit only the owner, until `app access` adds others. A narrow audience stays as it is
+    #[arg(long, conflicts_with = "to")]
     pub(super) private: bool,
     /// Health check: listen (connects only to other hosts), tcp, none, or `http:/PATH` for the
     /// first TCP port and listen for the others
@@ -90,7 +94,6 @@ impl ShareArgs {
         if self.ports().any(|port| port.host != ServerHost::Local) {
             params.hosts = self.ports().map(|port| port.host.clone()).collect();
         }
-        params.private = self.private;
         params.capacity = self.capacity;
         params.url.clone_from(&self.url);
         params.proxy_protocol = self.proxy_protocol;

@@ -87,6 +87,7 @@ pub(crate) async fn find_service(client: &Client, app: &str) -> Result<String, F
         let help = format!("opus-node bridge {} --out udp://127.0.0.1:PORT", view.app);
         return Err(Failure::failed(message).help(help));
     }
+    crate::naming::learn(client).await;
     Ok(view.app)
 }
 

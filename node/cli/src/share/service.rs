@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use opus_apps::{Access, Allowed, AppKind, AppRef, PermitRole, Spec};
+use opus_apps::{Access, AppKind, AppRef, Audience, Circle, PermitRole, Spec};
 use opus_ipc::{
     client::Client,
     message::{Proto, ServerHost},
@@ -11,13 +11,16 @@ use opus_runtime::tunnel::Listeners;
 
 use super::{
     args::ShareArgs,
-    lookup::{find_permitted, find_service, is_private},
+    choice,
+    lookup::{find_permitted, find_service},
     port::PortMap,
 };
 use crate::{
+    audience::Population,
+    connect::spec_of,
     exit::Failure,
     output::warn,
-    owner::{OwnedApp, Owner},
+    owner::{Owner, check_name},
 };
 
 /// Only root may listen below this port.
@@ -32,9 +35,9 @@ pub(super) struct Service {
     /// The full name.
     pub(super) app: String,
     pub(super) permit: Option<Vec<u8>>,
-    pub(super) is_private: bool,
-    /// Set if the owner's key is at hand.
-    owned: Option<(Owner, OwnedApp)>,
+    pub(super) users: Audience,
+    /// Whether this replica is private although the spec is not, for lack of the owner's key.
+    pub(super) is_marked: bool,
 }
 
 /// Deploys the service if it is the user's own, and otherwise looks it up.
@@ -45,62 +48,126 @@ pub(super) async fn choose_service(client: &Client, args: &ShareArgs) -> Result<
         (None, Some(permit)) => find_permitted(client, permit).await?,
         (None, None) => format!("port-{}", args.ports[0].0[0].map.client),
     };
-    let invalid = |error: String| Failure::usage(format!("--name {name:?}: {error}"));
-    let given = AppRef::from_input(&name).map_err(|error| invalid(error.to_string()))?;
-    let mut spec =
-        Spec::new(&given.name, AppKind::Service, 1).map_err(|error| invalid(error.to_string()))?;
+    let given = AppRef::from_input(&name);
+    let given = given.map_err(|error| Failure::usage(format!("--name {name:?}: {error}")))?;
+    let population = Population::read(client).await?;
+
     // A new key could not own a full name, so only a short name creates one.
     let owner = match (&permit, &args.key, given.names_owner()) {
         (Some(_), ..) => None,
+        (None, None, false)
+            if !args.audience.separate && is_named_replica(client, &population, &name).await =>
+        {
+            Owner::find_default(client, &name)
+                .await
+                .map(|(owner, _)| owner)
+        }
         (None, key, false) => Some(Owner::open(key.as_deref())?),
         (None, Some(key), true) => Some(Owner::load(key)?),
-        // Without the key, the service may be open, or the node may have stored a permit.
-        (None, None, true) => Owner::load_default()?.filter(|owner| owner.app(&name).is_ok()),
+        // Without the key, an audience may name this node, or it may have stored a permit.
+        (None, None, true) => Owner::default_of(&name),
     };
-    let Some(owner) = owner else {
-        return Service::find(client, &name, args).await;
-    };
-    owner.app(&name)?;
-    spec.access = Some(Access::OWNER_ONLY);
-    let restrict = |spec: &mut Spec| {
-        if args.private {
-            let access = spec.access.get_or_insert(Access::OWNER_ONLY);
-            access.serve = Allowed::Owner;
-            access.connect = Allowed::Owner;
+    if let Some(owner) = owner {
+        let owner = owner.separate(args.audience.separate);
+        return deploy(client, &population, args, &owner, &owner.app(&name)?).await;
+    }
+
+    let app = find_service(client, &name).await?;
+    if let Some(spec) = spec_of(client, &app).await {
+        choice::check_existing(client, &population, args, &app, &spec).await?;
+    }
+    Service::find(client, &app, args).await
+}
+
+/// Whether `name` means a service that names this machine, or its group, as a replica.
+async fn is_named_replica(client: &Client, population: &Population, name: &str) -> bool {
+    spec_of(client, name).await.is_some_and(|spec| {
+        spec.requires(PermitRole::Serve)
+            && !spec.retired
+            && spec.admits(client.welcome().id, PermitRole::Serve, &population.view)
+    })
+}
+
+/// Deploys the owner's service `name`, or adds the ports to it.
+async fn deploy(
+    client: &Client,
+    population: &Population,
+    args: &ShareArgs,
+    owner: &Owner,
+    name: &AppRef,
+) -> Result<Service, Failure> {
+    let (app, known) = (name.to_string(), owner.look_up(client, &name.name).await?);
+    let mut first = Spec::new(&name.name, AppKind::Service, 1)
+        .map_err(|error| Failure::usage(error.to_string()))?;
+    first.access = Some(Access::OWNER_ONLY);
+    first.ports = args.ports().map(choice::name_of).collect();
+
+    let is_chosen = !args.audience.to.is_empty();
+    match &known {
+        Some(live) if !live.retired => {}
+        // It keeps its audience.
+        Some(retired) if retired.users().is_narrow() && !is_chosen => {}
+        Some(_) | None => {
+            if !args.audience.separate {
+                check_name(client, name).await?;
+            }
+            first.set_users(choice::of_new(client, population, args).await?);
+        }
+    }
+
+    // Another command may have been faster, with another audience or other ports.
+    let mut deployed = owner
+        .deploy_unless_known(client, first.clone(), known)
+        .await?;
+    if deployed.spec.content.is_some() {
+        let message = format!("{app} is hosted, so only the nodes that hold its content serve it");
+        return Err(Failure::new(crate::exit::Exit::Denied, message).help("choose another --name"));
+    }
+    choice::check_existing(client, population, args, &app, &deployed.spec).await?;
+
+    let ports = choice::known_ports(client, &app, &deployed.spec).await;
+    let add = |spec: &mut Spec| {
+        spec.ports.extend(ports.iter().chain(&first.ports).cloned());
+        if args.private && !spec.is_private() {
+            spec.set_users(Audience::OWNER);
         }
     };
-    restrict(&mut spec);
-    let mut deployed = owner.deploy_unless_deployed(client, spec).await?;
-    owner.amend(client, &mut deployed, restrict).await?;
-    let service = Service::find(client, &deployed.app, args).await?;
+    owner.amend(client, &mut deployed, add).await?;
+
     Ok(Service {
         permit: Some(owner.permit(client, &deployed, PermitRole::Serve)),
-        owned: Some((owner, deployed)),
-        ..service
+        ..Service::find(client, &app, args).await?
     })
 }
 
 impl Service {
-    /// Errors: it is no known service, or it is private and the node would serve every client.
+    /// Errors: it is no known service.
     pub(super) async fn find(
         client: &Client,
         name: &str,
         args: &ShareArgs,
     ) -> Result<Self, Failure> {
         let app = find_service(client, name).await?;
-        let has_private_spec = is_private(client, &app).await;
-        let is_private = has_private_spec || args.private;
-        if is_private {
+        let spec = spec_of(client, &app).await;
+        let users = spec.map_or(Audience::ANY, |spec| spec.users().clone());
+        let is_marked = args.private && !users.is_narrow();
+        if is_marked || users.is_narrow() {
             warn_of_bypasses(args).await;
         }
-        if is_private && !has_private_spec {
+        if is_marked {
             warn("other replicas admit every node until the owner runs share --private");
         }
+
+        let is_closed = client.machines(false).await.is_ok();
         Ok(Self {
             app,
             permit: args.permit()?,
-            is_private,
-            owned: None,
+            users: if is_marked {
+                Audience::OWNER
+            } else {
+                users.resolved(is_closed)
+            },
+            is_marked,
         })
     }
 }
@@ -143,28 +210,18 @@ pub(super) fn instructions(service: &Service, args: &ShareArgs, servers: &[Strin
         write!(forwarded, " {remote}").expect("writing into memory cannot fail");
         write!(shared, " {port}").expect("writing into memory cannot fail");
     }
-    if service.is_private {
-        lines.push(format!(
-            "  clients:              opus-node forward {app}{forwarded} --permit PERMIT\n  \
-             private:              only nodes with a permit can connect"
-        ));
-        lines.extend(permit_line(service, "a client's permit:", "connect"));
-    } else {
-        lines.push(format!(
-            "  clients at any node:  opus-node forward {app}{forwarded}\n  \
-             public:               every node of the network can connect; restrict it \
-             with --private"
-        ));
-    }
-    lines.push(format!(
-        "  another replica:      opus-node share{shared} --name {app} --permit PERMIT   \
-         (from opus-node app permit)"
-    ));
-    lines.extend(permit_line(service, "its permit:", "serve"));
-    lines.join("\n")
-}
 
-fn permit_line(service: &Service, label: &str, role: &str) -> Option<String> {
-    let (owner, app) = service.owned.as_ref()?;
-    Some(format!("  {label:22}{}", owner.permit_command(app, role)))
+    let users = &service.users;
+    let meaning = match users.circle {
+        Circle::Anyone => " (every node that can connect to the network)",
+        Circle::Owner | Circle::Members | Circle::Omitted | Circle::Any => "",
+    };
+    lines.push(format!(
+        "  audience:         {users}{meaning}\n  \
+         clients:          opus-node forward {app}{forwarded}\n  \
+         to admit others:  opus-node app access {app} --add WHO\n  \
+         another replica:  opus-node app access {app} --role serve --add MACHINE\n  \
+         and there:        opus-node share{shared} --name {app}"
+    ));
+    lines.join("\n")
 }

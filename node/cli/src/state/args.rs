@@ -24,6 +24,16 @@ pub(crate) struct StateArgs {
     pub(super) command: StateCommand,
 }
 
+impl StateArgs {
+    /// Whether the subcommand prints nodes, and no keys or values of the store.
+    pub(crate) const fn is_about_hosts(&self) -> bool {
+        matches!(
+            self.command,
+            StateCommand::Create(_) | StateCommand::Show(_) | StateCommand::Restore(_)
+        )
+    }
+}
+
 #[derive(Debug, Subcommand)]
 pub(super) enum StateCommand {
     /// Create a store, or change its hosts or options
@@ -88,6 +98,9 @@ pub(super) struct NewStoreArgs {
     /// Key file of the owner; created if missing
     #[arg(long, value_name = "FILE")]
     pub(super) key: Option<PathBuf>,
+    /// If the name has another owner, make a namesake that only its full name reaches
+    #[arg(long)]
+    pub(super) separate: bool,
 }
 
 /// A store, for its owner or for the holder of a permit.

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use opus_apps::{Access, Allowed, PeerName, Spec, StateTable};
+use opus_apps::{Access, Audience, PeerName, Spec, StateTable};
 use opus_ipc::{
     Code,
     client::{CallError, Client},
@@ -86,7 +86,10 @@ impl<'a> StoreChange<'a> {
     /// Writes the table into `spec`, and lets only the store's nodes hold its content.
     pub(crate) fn describe(&self, spec: &mut Spec) {
         spec.state = Some(Box::new(self.plan.next(spec.state.as_deref())));
-        spec.access.get_or_insert(Access::OWNER_ONLY).serve = Allowed::Owner;
+        let access = spec.access.get_or_insert(Access::OWNER_ONLY);
+        if !access.serve.is_narrow() {
+            access.serve = Audience::OWNER;
+        }
         permit_store_holders(self.client, self.owner, spec);
     }
 

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     args::Global,
     connect::{connect, spec_of},
-    deploy::{Spread, warnings::of_namesake},
+    deploy::Spread,
     exit::{Exit, Failure},
     identify::find_grantees,
     output::{Output, warn},
@@ -29,13 +29,13 @@ pub(super) async fn create(
     let client = connect(global).await?;
     let hosts = find_grantees(&client, &args.host).await?;
     let wishes = StoreWishes::new(&hosts, args.options)?;
-    let owner = Owner::for_name(args.key.as_deref(), &args.name)?;
+    let owner = Owner::for_name(args.key.as_deref(), &args.name)?.separate(args.separate);
     let name = owner.app(&args.name)?;
 
     let mut known = known_service(&client, &name).await?;
     match &mut known {
         Some(known) => recover_table(&client, &owner, known).await?,
-        None => of_namesake(&client, &name).await?,
+        None => owner.check_new_name(&client, &name).await?,
     }
 
     let change = StoreChange::new(&client, &owner, known.as_ref(), wishes)?;
@@ -108,7 +108,6 @@ pub(super) async fn put_in_force(
             client,
             owner,
             release,
-            picks_hosts: false,
         };
         let lines = spread.wait(&mut app).await?;
         // The deploying node is listed too, but need not run the component.

@@ -199,6 +199,7 @@ pub const OTHER_VARIABLES: &[&str] = &[
     "OPUS_APP",
     "OPUS_CONFIG",
     "OPUS_LEASE",
+    "OPUS_SHARE_TO",
     "OPUS_SLOTS",
     "OPUS_STRICT",
     "OPUS_DATA",

@@ -86,6 +86,7 @@ impl Client {
         loop {
             let page = self.call(&query).await?;
             all.machines.extend(page.machines);
+            all.groups.extend(page.groups);
             all.in_doubt = page.in_doubt;
 
             if page.next.is_none() {

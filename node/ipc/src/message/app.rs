@@ -402,7 +402,18 @@ pub enum MemberState {
     Gone,
 }
 
+/// `app.permit`, feature `audiences`: stores a permit of this node, for later programs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppPermit {
+    /// `name.owner`, or a local name.
+    pub app: String,
+    /// The permit, or text that contains it.
+    #[serde(with = "serde_bytes")]
+    pub permit: Vec<u8>,
+}
+
 bodies!(
+    AppPermit,
     AppDeploy,
     AppUpdate,
     AppRetire,

@@ -30,6 +30,9 @@ pub struct MachineList {
     pub next: Option<String>,
     /// Whether the node was restored or replaces a server, and no earlier member has reached it.
     pub in_doubt: bool,
+    /// On the first page: the names of all groups, also of those without machines.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<String>,
 }
 
 /// One machine.
@@ -75,6 +78,19 @@ pub struct MachineLine {
     pub in_roster: bool,
     /// A new name, or forgetting it, needs a later time than this.
     pub changed: u64,
+    /// Whether it is a guest.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub guest: bool,
+    /// The groups that it is in.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<String>,
+}
+
+impl MachineLine {
+    /// Returns whether it still belongs to the network, and so keeps its name for itself.
+    pub fn is_current(&self) -> bool {
+        !self.forgotten && !["left", "expelled"].contains(&self.state.as_str())
+    }
 }
 
 /// `network.amend`: applies the given fields in their order, stores the result and spreads it.

@@ -13,7 +13,7 @@ pub struct NameList {}
 /// Result of `name.list`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Names {
-    /// The pins, sorted by name.
+    /// The pins, and in a closed network all other names with a meaning, sorted by name.
     pub names: Vec<NameLine>,
 }
 
@@ -44,7 +44,28 @@ pub struct NameForget {
     pub name: String,
 }
 
-bodies!(NameList, Names, NameLine, NameSet => set, NameForget => forget);
+/// `name.check`, feature `audiences`: whether a deployment here would get its short name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NameCheck {
+    /// `name.owner`.
+    pub app: String,
+}
+
+/// Result of `name.check`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NameChecked {
+    /// Why it would not. In an open network, nothing reserves a name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub taken: Option<String>,
+    /// The machine whose claim to the name is in force.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claimant: Option<String>,
+    /// A statement of the network's key about the name needs a later time than this.
+    pub changed: u64,
+}
+
+bodies!(NameCheck, NameChecked, NameList, Names, NameLine, NameSet => set, NameForget => forget);
 
 fn set(params: &NameSet) -> Result<(), Malformed> {
     local_name(&params.name)?;

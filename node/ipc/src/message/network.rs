@@ -34,6 +34,9 @@ pub struct NewInvitation {
     pub expires: u64,
     /// The operator's note.
     pub label: Option<String>,
+    /// Whether it admits guests instead of members.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub guest: bool,
 }
 
 /// Result of `network.show`.

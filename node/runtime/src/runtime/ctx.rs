@@ -49,6 +49,8 @@ pub(super) struct RuntimeCtx {
     pub(super) data: Arc<Data>,
     pub(super) guard: Guard,
     pub(super) gatekeeper: Option<crate::admission::Gatekeeper>,
+    /// The revision of the roster that the site manager has.
+    pub(super) roster_revision: Option<(u64, u64)>,
     pub(super) datagrams: Option<Datagrams>,
     pub(super) peers: PeerTable,
     /// The addresses at which other nodes can dial this one.

@@ -3,12 +3,13 @@
 //! [`opus_site::routes::HostedReplicas`] decides what is announced, and which one gets a client.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
     sync::{Arc, Weak},
+    time::Duration,
 };
 
-use opus_core::{NodeId, OverlayId};
+use opus_core::{NodeId, OverlayId, Time};
 use opus_ipc::message::ServerHost;
 use opus_site::{
     Command, access,
@@ -21,12 +22,15 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::shared::{LOOP_CAUSE, RecentChoices, ReplicaChoice, SharedPort};
 pub use self::shared::{ReplicaClient, SharedReplica};
-use super::ctx::RuntimeCtx;
+use super::{ctx::RuntimeCtx, event_log::Level};
 
 mod shared;
 
 /// The connection of replicas that the node attaches itself. Those of programs start at 1.
 pub(crate) const NODE_CONN: u64 = 0;
+/// A browser opens many connections, so the log names a client's node only once in this time.
+const LOG_INTERVAL: Duration = Duration::from_secs(600);
+const LOGGED_MAX: usize = 1_024;
 
 /// The shared ends of the replicas on this node.
 #[derive(Debug, Default)]
@@ -43,6 +47,10 @@ pub(super) struct Replicas {
     forwards: Vec<Weak<(String, SocketAddr)>>,
     /// The token that cuts the clients of one service from one node. Bounded by `limits.clients`.
     admitted: BTreeMap<(OverlayId, NodeId), Weak<CancellationToken>>,
+    /// The nodes that the log has named as clients of a service since `logged_at`. At most
+    /// [`LOGGED_MAX`]; overflow: further ones are not logged.
+    logged: BTreeSet<(OverlayId, NodeId)>,
+    logged_at: Option<Time>,
 }
 
 /// Operations on the local replicas, with the parts of the event loop that they need.
@@ -214,6 +222,8 @@ impl ReplicaControl<'_> {
         if !may_connect(self.ctx, service, node) {
             return Err(Unreached::Denied);
         }
+        self.log_client(service, node);
+
         let admitted = &mut self.replicas.admitted;
         let known = admitted.get(&(service, node)).and_then(Weak::upgrade);
         Ok(known.unwrap_or_else(|| {
@@ -222,6 +232,23 @@ impl ReplicaControl<'_> {
             admitted.insert((service, node), Arc::downgrade(&denied));
             denied
         }))
+    }
+
+    fn log_client(&mut self, service: OverlayId, node: NodeId) {
+        let Replicas {
+            logged, logged_at, ..
+        } = &mut *self.replicas;
+        let now = RuntimeCtx::now(self.ctx);
+        if logged_at.is_none_or(|at| now.since(at) >= LOG_INTERVAL) {
+            *logged_at = Some(now);
+            logged.clear();
+        }
+
+        if node != self.ctx.me && logged.len() < LOGGED_MAX && logged.insert((service, node)) {
+            let machine = self.ctx.site().roster().name_of(node);
+            let msg = format!("{machine} connected to {}", self.ctx.name_of(service));
+            self.ctx.log.record(Level::Info, "app", msg);
+        }
     }
 
     /// Chooses a ready replica that is not among `tried`, and counts the client of `node` there.

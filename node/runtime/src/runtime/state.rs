@@ -193,6 +193,21 @@ impl Core {
         super::charter::sync(&mut self.ctx);
     }
 
+    /// Applies the latest guests, groups and names now, instead of at the next poll.
+    pub fn sync_roster(&mut self) {
+        super::charter::sync_roster(&mut self.ctx);
+    }
+
+    /// Claims the short name of a local deployment, if that is free in a closed network.
+    pub fn claim_name(&mut self, app: &opus_apps::AppRef) {
+        super::names::claim_if_free(&mut self.ctx, app);
+    }
+
+    /// Claims the names of earlier deployments by `owners`. Returns `false` if it is too early.
+    pub(crate) fn claim_deployed(&mut self, owners: &std::collections::BTreeSet<[u8; 32]>) -> bool {
+        super::names::claim_deployed(&mut self.ctx, owners)
+    }
+
     /// The machine that spreads the list of a closed network.
     pub fn roster(&self) -> Option<&RosterGossip> {
         self.ctx.roster()

@@ -24,7 +24,9 @@ impl RuntimeCtx {
             return false;
         };
         let is_own = self.site().is_own(app.signed.owner());
-        programs.hosts(app.overlay, content.current.kind, is_own) && !app.spec.retired
+        programs.hosts(app.overlay, content.current.kind, is_own)
+            && !app.spec.retired
+            && !self.site().is_guest()
     }
 }
 
@@ -96,7 +98,9 @@ impl WiredNode for RuntimeCtx {
     }
 
     fn runs(&self, app: &App) -> bool {
-        if app.spec.content.is_some() {
+        if self.site().is_guest() {
+            return false;
+        } else if app.spec.content.is_some() {
             return self.will_host(app)
                 && app.spec.may_be_hosted_by(self.me)
                 && !self.hosting.is_unable(app.overlay);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use opus_apps::{Access, Allowed, AppKind, PeerName, Permit, PermitClaim, PermitRole, Spec};
+use opus_apps::{Access, AppKind, Audience, PeerName, Permit, PermitClaim, PermitRole, Spec};
 use opus_core::{Seed, seed::test_seed};
 use opus_ipc::message::{
     As, AttachParams, NodeStatus, Proto, ServedPort, TunnelOpen, Verdict,
@@ -43,6 +43,7 @@ async fn start_with(mut config: LabConfig, uses: u32) -> (Lab, TempDir) {
         charter: Some(key().first_charter()),
         permit: Some(key().permit(inviter).encode()),
         invite: Some(NewInvitation {
+            guest: false,
             digest: Ticket { inviter, secret }.digest(),
             uses,
             expires: u64::MAX,
@@ -151,7 +152,7 @@ fn permit(lab: &Lab, node: usize, role: PermitRole) -> Vec<u8> {
 async fn revoke_and_expel_clients(lab: &Lab) {
     let mut spec = Spec::new("db", AppKind::Service, 1).unwrap();
     spec.access = Some(Access {
-        connect: Allowed::Owner,
+        connect: Audience::OWNER,
         ..Access::OWNER_ONLY
     });
     let app = lab.deploy(&spec).await.unwrap().app.to_string();

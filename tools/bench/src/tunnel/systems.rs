@@ -182,7 +182,8 @@ impl TunnelEnds {
             .current_dir(&self.dir)
             .env_clear()
             .envs(env::var_os("PATH").map(|path| ("PATH", path)))
-            .env("HOME", self.dir.path());
+            .env("HOME", self.dir.path())
+            .env("OPUS_SHARE_TO", "anyone");
         command
     }
 }

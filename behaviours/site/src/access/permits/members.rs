@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use opus_apps::{AppKind, PeerName, Permit, PermitRole, Proof, Spec};
+use opus_apps::{AppKind, Permit, PermitRole, Proof, Spec};
 use opus_core::{Contact, NodeId, OverlayId};
 
 use super::{Effect, Permits, app, needs_renewal, restricted};
@@ -77,15 +77,19 @@ impl Permits {
         overlay: OverlayId,
         node: &Contact,
     ) -> bool {
-        if restricted(directory, overlay).is_none() {
-            return true;
+        let roster = directory.roster();
+        let needs_permit = restricted(directory, overlay)
+            .is_some_and(|app| !app.spec.admits(node.id, app.spec.sending_role(), roster));
+        if !needs_permit {
+            return self.may_send(directory, overlay, node.id);
         }
+
         let permit = self.sending_permit(directory, overlay, node.id);
         let claim = permit.map(|permit| *permit.claim());
         if claim.is_none_or(|claim| needs_renewal(&claim, self.now_s())) {
             self.request(directory, overlay, node);
         }
-        claim.is_some()
+        self.may_send(directory, overlay, node.id)
     }
 
     /// Signs the addresses of a local replica, if the service needs that.
@@ -107,9 +111,8 @@ impl Permits {
         addresses: &[u8],
         proof: Option<&Proof>,
     ) -> bool {
-        restricted(directory, overlay).is_none_or(|app| {
-            self.accept_proof(app, node, &[b"replica", addresses].concat(), proof)
-        })
+        let statement = [b"replica", addresses].concat();
+        self.accept_proof(directory, overlay, node, &statement, proof)
     }
 
     /// Returns whether the spec or a local replica makes a service private.
@@ -125,16 +128,32 @@ impl Permits {
         overlay: OverlayId,
         node: NodeId,
     ) -> bool {
-        !self.is_private(directory, overlay)
-            || self.client_permit(overlay, node).is_some()
-                && !self.marks(overlay).any(|revoked| revoked.contains(&node))
+        let is_excluded = self.marks(overlay).any(|revoked| revoked.contains(&node))
+            || (directory.spec(overlay))
+                .is_some_and(|spec| spec.excludes(node, directory.roster()));
+        let has_permit = self.client_permit(overlay, node).is_some();
+        !is_excluded && (has_permit || self.admits_client(directory, overlay, node))
+    }
+
+    /// Returns whether `node` may connect without a permit. A local replica that attached as
+    /// private accepts no wide audience.
+    pub(super) fn admits_client(
+        &self,
+        directory: &Directory,
+        overlay: OverlayId,
+        node: NodeId,
+    ) -> bool {
+        let is_marked = self.marks(overlay).next().is_some();
+        directory.spec(overlay).map_or(!is_marked, |spec| {
+            (spec.is_private() || !is_marked) && spec.admits_client(node, directory.roster())
+        })
     }
 
     /// Handles [`super::Input::Client`].
     pub(super) fn on_client(&mut self, directory: &Directory, overlay: OverlayId, node: NodeId) {
         let claim = self.client_permit(overlay, node).map(|it| *it.claim());
         let is_current = claim.is_some_and(|it| !needs_renewal(&it, self.now_s()));
-        if is_current || node == self.me || !self.is_private(directory, overlay) {
+        if is_current || node == self.me || self.admits_client(directory, overlay, node) {
             return;
         }
         let Some(first) = self.unknown_clients.request(self.now, overlay, node) else {
@@ -144,11 +163,10 @@ impl Permits {
         if let Some(app) = app(directory, overlay).filter(|_| claim.is_none())
             && self.unknown_clients.take_warning(self.now, first)
         {
+            let (app, name) = (&app.app, directory.roster().name_of(node));
             self.effects.push_back(Effect::Warn(format!(
-                "{} refuses the clients of {}, which shows no valid permit; that node needs a \
-                 permit with --role connect",
-                app.app,
-                PeerName(node)
+                "{app} refuses the clients of {name}, which is outside its audience and shows no \
+                 valid permit"
             )));
         }
     }

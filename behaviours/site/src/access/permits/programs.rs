@@ -1,6 +1,6 @@
 //! Verdicts on local programs.
 
-use opus_apps::{App, PeerName, Permit, PermitError, PermitRole, Spec};
+use opus_apps::{App, Permit, PermitError, PermitRole, RosterView};
 use opus_core::{NodeId, OverlayId};
 
 use super::{Holder, Permits, app, members::CLIENT_ROLES};
@@ -9,6 +9,9 @@ use crate::{
     command::{AttachOptions, Refusal},
     wire::Role,
 };
+
+/// A replica of a hosted service gets the visitors of its owner's gateways.
+const ONLY_HOLDERS: &str = "only the nodes that hold its deployed content serve it";
 
 impl Permits {
     /// Checks the permits of a local program, and keeps the valid ones.
@@ -33,12 +36,17 @@ impl Permits {
             overlay,
             role,
             claims,
+            holds_content: options.holder,
             private: options.private.then(|| app.spec.revoked.clone()),
         };
-        if let Some(missing) = holder.missing_role(&app.spec, self.now_s()) {
-            let denial = denial(app, self.me, missing.name(), verified.first());
+        let roster = directory.roster();
+        if holder.poses_as_host(app) {
+            return Err(Refusal::Denied(format!("{}: {ONLY_HOLDERS}", app.app)));
+        } else if let Some(missing) = self.missing_role(&holder, app, roster) {
+            let denial = denial(app, roster, self.me, missing.name(), verified.first());
             return Err(Refusal::Denied(denial));
         }
+
         self.holders.insert(att, holder);
         for permit in verified.iter().flatten() {
             self.keep(permit);
@@ -56,10 +64,13 @@ impl Permits {
         overlay: OverlayId,
         permits: &[Vec<u8>],
     ) -> Result<(), Refusal> {
-        let Some(app) = app(directory, overlay).filter(|_| self.is_private(directory, overlay))
-        else {
+        let Some(app) = app(directory, overlay) else {
             return Ok(());
         };
+        if self.admits_client(directory, overlay, self.me) {
+            return Ok(());
+        }
+
         let verified = self.verify_own(app, permits);
         if verified
             .iter()
@@ -70,6 +81,7 @@ impl Permits {
         }
         Err(Refusal::Denied(denial(
             app,
+            directory.roster(),
             self.me,
             "connect",
             verified.first(),
@@ -90,69 +102,80 @@ impl Permits {
         self.holders.remove(&att);
     }
 
-    /// Returns the attachments whose permits are no longer valid, each with the reason.
+    /// Returns the attachments that have lost their right, each with the reason.
     pub(crate) fn lapsed(&self, directory: &Directory, overlay: OverlayId) -> Vec<(u32, String)> {
         let Some(app) = app(directory, overlay) else {
             return Vec::new();
         };
         let holders = self.holders.iter().filter(|(_, it)| it.overlay == overlay);
         holders
-            .filter_map(|(&att, holder)| Some((att, holder.lapse(app, self.now_s())?)))
+            .filter_map(|(&att, holder)| Some((att, self.lapse(holder, app, directory.roster())?)))
             .collect()
     }
-}
 
-impl Holder {
-    /// Returns a role that the program needs, and for which it has no valid permit.
-    fn missing_role(&self, spec: &Spec, now_s: u64) -> Option<PermitRole> {
-        let sending = spec.sending_role();
+    /// Returns a role that the program needs, and that neither an audience nor its permits give.
+    fn missing_role(&self, holder: &Holder, app: &App, roster: &RosterView) -> Option<PermitRole> {
+        let (spec, sending) = (&app.spec, app.spec.sending_role());
         let needed = [
-            (self.role != Role::Sink).then_some(sending),
-            (self.role != Role::Source && sending == PermitRole::Send)
+            (holder.role != Role::Sink).then_some(sending),
+            (holder.role != Role::Source && sending == PermitRole::Send)
                 .then_some(PermitRole::Receive),
         ];
         let is_granted = |role| {
-            let mut claims = self.claims.iter();
-            claims.any(|it| it.role.includes(role) && it.check_current(spec, now_s).is_ok())
+            (holder.claims.iter()).any(|claim| {
+                claim.role.includes(role) && claim.check_current(spec, self.now_s()).is_ok()
+            })
         };
+
         let mut needed = needed.into_iter().flatten();
-        needed.find(|&role| spec.requires(role) && !is_granted(role))
+        needed.find(|&role| !spec.admits(self.me, role, roster) && !is_granted(role))
     }
 
     /// Returns the reason why the program must end, if there is one.
-    fn lapse(&self, app: &App, now_s: u64) -> Option<String> {
-        let role = self.missing_role(&app.spec, now_s)?;
-        let claim = self.claims.iter().find(|it| it.role.includes(role));
-        let error = claim.and_then(|it| it.check_current(&app.spec, now_s).err());
+    fn lapse(&self, holder: &Holder, app: &App, roster: &RosterView) -> Option<String> {
+        if holder.poses_as_host(app) {
+            return Some(ONLY_HOLDERS.to_owned());
+        }
+
+        let role = self.missing_role(holder, app, roster)?;
+        let claim = holder.claims.iter().find(|claim| claim.role.includes(role));
+        let error = claim.and_then(|claim| claim.check_current(&app.spec, self.now_s()).err());
         Some(match error {
             Some(error) => error.to_string(),
-            None => format!("the application now requires a permit to {role}"),
+            None => denial(app, roster, self.me, role.name(), None),
         })
     }
 }
 
-/// Explains why a program may not take `role`. `first` is the result of verifying its first permit.
-fn denial(
+impl Holder {
+    fn poses_as_host(&self, app: &App) -> bool {
+        app.spec.content.is_some() && self.role != Role::Sink && !self.holds_content
+    }
+}
+
+/// Explains why a program at `node` may not take `role`, and names the command that admits it.
+/// `first` is the result of verifying the program's first permit.
+pub(crate) fn denial(
     app: &App,
+    roster: &RosterView,
     node: NodeId,
     role: &str,
     first: Option<&Result<Permit, PermitError>>,
 ) -> String {
     let cause = match first {
+        _ if app.spec.revoked.contains(&node) => format!(", and {}", PermitError::NodeRevoked),
         None => String::new(),
         Some(Ok(permit)) => format!(", and {}", PermitError::OtherRole(permit.claim().role)),
         Some(Err(error)) => format!(", and {error}"),
     };
-    let name = &app.app;
-    if app.spec.revoked.contains(&node) {
-        return format!(
-            "{name}: {}; ask the owner to remove it from access.revoked",
-            PermitError::NodeRevoked
-        );
-    }
-    let node = PeerName(node);
+    let option = match role {
+        "send" | "serve" => format!(" --role {role}"),
+        _ => String::new(),
+    };
+
+    let (name, machine) = (&app.app, roster.word_for(node));
     format!(
-        "{name} requires its owner's permit to {role}{cause}; the owner prints one with: \
-         opus-node app permit {name} --node {node} --role {role} --key FILE"
+        "{name} does not let this machine {role} without a permit{cause}; its owner admits it with: \
+         opus-node app access {name} --add {machine}{option}"
     )
 }

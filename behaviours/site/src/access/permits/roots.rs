@@ -29,14 +29,15 @@ impl Permits {
     /// Returns whether to accept a root announcement. Requests the proof if it is missing.
     pub(crate) fn verify_root(&mut self, directory: &Directory, new: &RootAnnouncement) -> bool {
         let overlay = new.overlay;
-        let Some(app) = restricted(directory, overlay) else {
-            return true;
-        };
+        if restricted(directory, overlay).is_none() {
+            return self.may_send(directory, overlay, new.root.id);
+        }
         let known = directory.root(overlay);
         if known.is_some_and(|known| known.rank() >= new.rank()) {
             return false;
         }
-        let is_proven = self.accept_proof(app, new.root.id, &statement(new), new.proof.as_deref());
+        let proof = new.proof.as_deref();
+        let is_proven = self.accept_proof(directory, overlay, new.root.id, &statement(new), proof);
         if !is_proven {
             self.request(directory, overlay, &new.root);
         }
@@ -77,7 +78,7 @@ impl Permits {
             RootReview::Keep
         } else if has_new_table {
             RootReview::Announce
-        } else if shown == self.sending_permit(directory, overlay, self.me) {
+        } else if shown == self.proving_permit(directory, overlay).as_ref() {
             RootReview::Keep
         } else {
             RootReview::Sign

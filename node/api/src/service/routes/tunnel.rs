@@ -241,7 +241,9 @@ fn fault_of(why: Unreached, service: &Subscription, target: Target) -> Fault {
         }
         Unreached::Denied => {
             let msg = format!("the replicas of {app} are private, and refuse this node");
-            Fault::new(Code::Denied, msg).help("ask the owner for a permit with --role connect")
+            Fault::new(Code::Denied, msg).help(format!(
+                "its owner admits this machine with: opus-node app access {app} --add MACHINE"
+            ))
         }
         Unreached::Full => {
             let msg = format!("the replicas of {app} have reached their limit on clients");

@@ -164,6 +164,7 @@ impl Core {
     /// Records that a program or client uses `app`, which pins a short name. Call it before looking
     /// the name up.
     pub fn use_name(&mut self, app: &AppRef) {
+        self.sync_roster();
         self.directory_command(DirectoryCommand::Use(app.clone()));
     }
 
@@ -184,7 +185,11 @@ impl Core {
 
     /// Applies `permits`. Call it about once a second, and after each change.
     pub fn apply_limits(&mut self, permits: Permits) {
-        let lending = LimitState::with_upload(&self.ctx, permits.lending);
+        let mut lending = LimitState::with_upload(&self.ctx, permits.lending);
+        if self.ctx.site().is_guest() {
+            lending.carry = Carry::Nothing;
+        }
+
         let is_open = lending.carry == Carry::All;
         let continues = is_open && lending.restraint < Restraint::Shed;
         let accepts = is_open && lending.restraint == Restraint::None;

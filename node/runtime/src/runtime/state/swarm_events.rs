@@ -20,7 +20,7 @@ use opus_transport::net::{
 
 use super::Core;
 use crate::runtime::{
-    OtherWire, ctx::COMMAND_ID, event_log::Level, peers::PeerConnection, successor,
+    OtherWire, charter, ctx::COMMAND_ID, event_log::Level, peers::PeerConnection, successor,
 };
 
 /// Maximum number of addresses taken from one identify message.
@@ -128,6 +128,10 @@ impl Core {
     }
 
     fn on_connected(&mut self, peer: PeerId, connection: ConnectionId, end: &ConnectedPoint) {
+        if let Some(node) = opus_swarm::node_id(&peer) {
+            charter::on_connected(&mut self.ctx, node);
+        }
+
         let traffic = self.ctx.guard.traffic();
         let end = PeerConnection {
             address: end.get_remote_address().clone(),

@@ -106,6 +106,7 @@ impl NetworkKeys {
             uses_left: u32::try_from(self.ids.len() - 1).expect("the network is small"),
             expires_s: NOW_S + 1,
             is_cancelled: false,
+            is_guest: false,
         };
         founder.invite(NOW_S, invitation).expect("it is an inviter");
     }

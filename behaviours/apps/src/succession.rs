@@ -1,0 +1,180 @@
+//! What a spec from a file gets for the keys that it omits: safe defaults in a first version, and
+//! the values in force in a later one.
+
+use crate::{
+    access::{Access, PermitRole},
+    audience::{Audience, Circle},
+    delivery::Delivery,
+    error::SpecError,
+    spec::{AppKind, Spec},
+};
+
+impl Spec {
+    /// Completes a first version, so that only its owner serves, or sends as its single source.
+    /// The roles of its components stay open, because the market chooses their nodes.
+    ///
+    /// `may_sign`: the owner has left the choice of signed frames open.
+    pub fn add_first_defaults(&mut self, may_sign: bool) {
+        let role = self.sending_role();
+        let is_group = self.kind == AppKind::MultiSender && self.has_many_senders();
+        if is_group
+            || self.content.is_some()
+            || self.component_roles().contains(&role)
+            || self.audience(role).circle != Circle::Omitted
+        {
+            return self.write_out_access();
+        }
+
+        *self.access.get_or_insert(Access::OMITTED).of_mut(role) = Audience::OWNER;
+        if role == PermitRole::Send && may_sign {
+            let default = Delivery::default_for(self.class());
+            self.delivery.get_or_insert(default).signed = true;
+        }
+        self.write_out_access();
+    }
+
+    /// Gives the version after `present` its omitted audiences, and all that commands have set:
+    /// revocations, the serial, signed frames and the shared ports.
+    pub fn carry_over(&mut self, present: &Self) {
+        if let Some(old) = &present.access {
+            let new = self.access.get_or_insert(Access::OMITTED);
+            for ((key, old), new) in old.keys().into_iter().zip(new.audiences_mut()) {
+                let applies = key != "connect" || self.kind == AppKind::Service;
+                if new.circle == Circle::Omitted && applies {
+                    new.clone_from(old);
+                }
+            }
+
+            // A higher serial voids all permits, so that the list can start again.
+            if new.serial <= old.serial {
+                new.serial = old.serial;
+                self.revoked.extend(&present.revoked);
+            }
+        }
+        self.write_out_access();
+
+        if present.is_signed() {
+            let default = Delivery::default_for(self.class());
+            self.delivery.get_or_insert(default).signed = true;
+        }
+        self.ports.clone_from(&present.ports);
+    }
+
+    /// The lines of TOML with which `self` would restrict as much as `wanted`; empty if it does.
+    pub fn lines_for(&self, wanted: &Self) -> String {
+        let (own, other) = (self.access(), wanted.access());
+
+        let mut lines = Vec::new();
+        for ((key, own), (_, wanted)) in own.keys().into_iter().zip(other.keys()) {
+            if own.resolved(true) != wanted.resolved(true) {
+                lines.push(format!("{key} = \"{wanted}\""));
+            }
+        }
+        if own.serial != other.serial {
+            lines.push(format!("serial = {}", other.serial));
+        }
+        if self.revoked != wanted.revoked {
+            let ids = wanted.revoked.iter().map(|&node| crate::PeerName(node));
+            let ids: Vec<_> = ids.map(|id| format!("\"{id}\"")).collect();
+            lines.push(format!("revoked = [{}]", ids.join(", ")));
+        }
+        if !lines.is_empty() {
+            lines.insert(0, "[access]".to_owned());
+        }
+
+        if self.is_signed() != wanted.is_signed() {
+            lines.push(format!("[delivery]\nsigned = {}", wanted.is_signed()));
+        }
+        lines.join("\n")
+    }
+
+    /// Errors: `next` omits a key that is narrow in this version.
+    pub(crate) fn check_omissions(&self, next: &Self) -> Result<(), SpecError> {
+        let (Some(old), Some(new)) = (&self.access, &next.access) else {
+            return Ok(());
+        };
+
+        for ((key, old), (_, new)) in old.keys().into_iter().zip(new.keys()) {
+            let applies = key != "connect" || next.kind == AppKind::Service;
+            if applies && old.is_narrow() && new.circle == Circle::Omitted {
+                let problem = format!("is missing, which would open it; write {key} = \"{old}\"");
+                return Err(SpecError::field(format!("access.{key}"), problem));
+            }
+        }
+        Ok(())
+    }
+
+    /// Programs read these three keys in `app.show`.
+    fn write_out_access(&mut self) {
+        let Some(access) = &mut self.access else {
+            return;
+        };
+        for role in PermitRole::ALL {
+            let audience = access.of_mut(role);
+            if audience.circle == Circle::Omitted {
+                audience.circle = Circle::Any;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use opus_core::NodeId;
+
+    use super::*;
+
+    fn spec(kind: &str, rest: &str) -> Spec {
+        Spec::from_toml(&format!("name='a'\nkind='{kind}'\nversion=2\n{rest}")).unwrap()
+    }
+
+    fn first(kind: &str, rest: &str) -> (bool, bool) {
+        let mut spec = spec(kind, rest);
+        spec.add_first_defaults(true);
+        (spec.requires(spec.sending_role()), spec.is_signed())
+    }
+
+    #[test]
+    fn only_the_owner_sends_or_serves_by_default() {
+        let component = format!("[[components]]\nstart='wasm'\ndigest='{}'", "0".repeat(64));
+        assert_eq!(first("multicast", ""), (true, true));
+        assert_eq!(first("unicast", "[access]\nreceive='owner'"), (true, true));
+        assert_eq!(first("multicast", &component), (true, true));
+        assert_eq!(first("service", ""), (true, false));
+
+        assert_eq!(first("multicast", "[access]\nsend='any'"), (false, false));
+        assert_eq!(first("multi-sender", ""), (false, false));
+        assert_eq!(first("service", &component), (false, false));
+    }
+
+    #[test]
+    fn update_keeps_audiences_revocations_and_signatures() {
+        let rest = "[delivery]\nsigned=true\n[access]\nsend='owner'\nreceive='staff'\nserial=3";
+        let mut present = spec("multicast", rest);
+        present.revoked.insert(NodeId([1; 32]));
+        let file = spec("multicast", "[access]\nsend='editors'");
+        assert!(present.check_successor(&file).is_err());
+
+        let mut next = file.clone();
+        next.carry_over(&present);
+        assert_eq!(present.check_successor(&next), Ok(()));
+        assert_eq!(next.audience(PermitRole::Send).to_string(), "editors");
+        assert_eq!((next.serial(), &next.revoked), (3, &present.revoked));
+
+        // The printed lines have the same effect.
+        let lines = file.lines_for(&next).replace("[access]", "");
+        let mut edited = spec("multicast", &format!("[access]\nsend='editors'{lines}"));
+        edited.write_out_access();
+        assert_eq!(edited, next);
+    }
+
+    #[test]
+    fn higher_serial_starts_the_revocations_again() {
+        let mut present = spec("multicast", "[access]\nsend='owner'");
+        present.revoked.insert(NodeId([1; 32]));
+
+        let mut next = spec("multicast", "[access]\nserial=2");
+        next.carry_over(&present);
+        assert!(next.revoked.is_empty() && next.requires(PermitRole::Send));
+    }
+}
