@@ -2,6 +2,7 @@
 
 mod golden;
 mod roster;
+mod view;
 
 use opus_apps::owner_of;
 use opus_core::NodeId;

@@ -12,14 +12,14 @@ use serde_json::{Value, json};
 
 use super::bench::{Bench, Node, QUIC, Running, TCP};
 
-async fn start(home: &Bench, words: &str, listen: &str) -> Node {
+pub(crate) async fn start(home: &Bench, words: &str, listen: &str) -> Node {
     let line = format!("{words} --socket n/s --data-dir n/data --listen {listen}");
     Node::new(home.command(&line), home.path("n"))
         .started()
         .await
 }
 
-async fn becomes(node: &Node, membership: &str) {
+pub(crate) async fn becomes(node: &Node, membership: &str) {
     until(membership, async || {
         node.status().await.membership.unwrap() == membership
     })
@@ -27,7 +27,7 @@ async fn becomes(node: &Node, membership: &str) {
 }
 
 /// Returns the command that joins, and the whole document.
-async fn invite(home: &Bench, flags: &str) -> (String, Value) {
+pub(crate) async fn invite(home: &Bench, flags: &str) -> (String, Value) {
     let document = home.json(&format!("--socket n/s invite {flags}")).await;
     (
         format!("join {}", document["code"].as_str().unwrap()),

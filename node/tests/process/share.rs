@@ -17,7 +17,7 @@ use crate::bench::{Bench, Running, assert_reset, ends, noise, until};
 mod bars;
 mod kept;
 mod private;
-mod server;
+pub(crate) mod server;
 mod targets;
 mod verb;
 

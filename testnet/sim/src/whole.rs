@@ -7,7 +7,8 @@
 //! 2. The faults of the schedule begin and end.
 //! 3. In the calm, the demand for slots halves, and everything must work again.
 //!
-//! The simulator adds a hosted site, a held connection and an expulsion; see `owners.rs`.
+//! The simulator adds a hosted site, a held connection and an expulsion; see `owners.rs`. A closed
+//! network also changes a group and an audience.
 //!
 //! A failing seed runs again with fewer faults, to find the shortest schedule that still fails.
 //!
@@ -16,6 +17,7 @@
 //! because the nodes pass on no notices of gaps.
 
 mod agents;
+mod audiences;
 mod connection;
 mod expulsion;
 mod faults;

@@ -6,7 +6,7 @@ use super::*;
 use crate::{HelloReply, Statement};
 
 /// Gives each node the statements of the other, as the gossip would.
-fn compare(one: &mut TestNode, other: &mut TestNode) {
+pub(super) fn compare(one: &mut TestNode, other: &mut TestNode) {
     for _ in 0..2 {
         pass_on(one, other);
         pass_on(other, one);
@@ -26,7 +26,7 @@ fn pass_on(from: &mut TestNode, to: &mut TestNode) {
     to.1.announce_self(0);
 }
 
-fn labelled(at: &mut TestNode, secret: u8, label: &str, uses_left: u32) -> Ticket {
+pub(super) fn labelled(at: &mut TestNode, secret: u8, label: &str, uses_left: u32) -> Ticket {
     let ticket = Ticket {
         inviter: id(at.0),
         secret: [secret; 16],
@@ -43,14 +43,14 @@ fn labelled(at: &mut TestNode, secret: u8, label: &str, uses_left: u32) -> Ticke
     ticket
 }
 
-fn joined(number: u8, ticket: Ticket, at: &mut TestNode) -> TestNode {
+pub(super) fn joined(number: u8, ticket: Ticket, at: &mut TestNode) -> TestNode {
     let mut guest = node(number, Some(ticket));
     assert!(connects(0, &mut guest, at));
     compare(&mut guest, at);
     guest
 }
 
-fn named(number: u8, label: &str, at: &mut TestNode) -> TestNode {
+pub(super) fn named(number: u8, label: &str, at: &mut TestNode) -> TestNode {
     let ticket = labelled(at, number, label, 1);
     joined(number, ticket, at)
 }
@@ -59,12 +59,12 @@ fn name(at: &TestNode, number: u8) -> Option<String> {
     at.1.machine(id(number)).name
 }
 
-fn state_expulsion(at: &mut TestNode, number: u8) {
+pub(super) fn state_expulsion(at: &mut TestNode, number: u8) {
     at.1.accept(0, key().expulsion(id(number)), None).unwrap();
 }
 
 /// The inviter as it starts from a backup of this moment.
-fn backup(of: &TestNode) -> TestNode {
+pub(super) fn backup(of: &TestNode) -> TestNode {
     let mut copy = restarted(of, of.0, None);
     copy.1.restore_roster(&of.1.encode_roster()).unwrap();
     copy.1.doubt(1);

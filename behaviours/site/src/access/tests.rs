@@ -22,6 +22,7 @@ use crate::{
     wire::{self, EPOCH_MAX},
 };
 
+mod audiences;
 mod node;
 
 pub(crate) const OWNER: [u8; 32] = [99; 32];

@@ -22,14 +22,14 @@ use crate::bench::{ends, eventually, free_address, new_client};
 /// `/` is a page, `/name` the server's name and `/health` its health. `/echo` sends the first
 /// letter of the name without a header, and then echoes.
 #[derive(Debug)]
-pub(super) struct WebServer {
-    pub(super) port: u16,
+pub(crate) struct WebServer {
+    pub(crate) port: u16,
     is_healthy: Arc<AtomicBool>,
     task: JoinHandle<()>,
 }
 
 impl WebServer {
-    pub(super) async fn start(name: &'static str) -> Self {
+    pub(crate) async fn start(name: &'static str) -> Self {
         let listener = TcpListener::bind(free_address()).await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let is_healthy = Arc::new(AtomicBool::new(true));
@@ -47,7 +47,7 @@ impl WebServer {
         }
     }
 
-    pub(super) fn set_healthy(&self, is_healthy: bool) {
+    pub(crate) fn set_healthy(&self, is_healthy: bool) {
         self.is_healthy.store(is_healthy, Ordering::Relaxed);
     }
 }
@@ -85,7 +85,7 @@ async fn answer(stream: TcpStream, name: &str, is_healthy: bool) -> io::Result<(
 }
 
 /// Connects to `/echo`, and returns the connection and the first letter of its server's name.
-pub(super) async fn echo(at: SocketAddr) -> io::Result<(TcpStream, char)> {
+pub(crate) async fn echo(at: SocketAddr) -> io::Result<(TcpStream, char)> {
     let mut stream = new_client(at).await?;
     stream.write_all(b"GET /echo HTTP/1.1\r\n\r\n").await?;
     let letter = ends("the greeting", stream.read_u8()).await?;
@@ -93,7 +93,7 @@ pub(super) async fn echo(at: SocketAddr) -> io::Result<(TcpStream, char)> {
 }
 
 /// Connects to `/echo` until the server with the first letter `letter` answers.
-pub(super) async fn echo_of(at: SocketAddr, letter: char) -> TcpStream {
+pub(crate) async fn echo_of(at: SocketAddr, letter: char) -> TcpStream {
     eventually(&format!("a connection to {letter}"), async || {
         let (stream, answered) = echo(at).await.ok()?;
         (answered == letter).then_some(stream)
@@ -101,7 +101,7 @@ pub(super) async fn echo_of(at: SocketAddr, letter: char) -> TcpStream {
     .await
 }
 
-pub(super) async fn assert_echoes(stream: &mut TcpStream) {
+pub(crate) async fn assert_echoes(stream: &mut TcpStream) {
     stream.write_u8(42).await.unwrap();
     assert_eq!(ends("the echo", stream.read_u8()).await.unwrap(), 42);
 }

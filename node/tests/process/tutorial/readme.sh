@@ -50,6 +50,7 @@ joined=$!
 shows ' 1 peer' example b 'opus-node status'
 shows '<html' on b "curl -fsS $(grep -o 'http://127[^ ]*' "$SRC/README.md")"
 shows 'laptop *online' example a 'opus-node members'
+shows 'staff *laptop' example a 'opus-node group'
 shows direct example a 'opus-node ping'
 
 on b 'opus-node drain'
@@ -60,13 +61,13 @@ shows '20 Mbit/s' example b 'opus-node limit --up'
 
 example b 'opus-node limit --hosting'
 example a 'opus-node deploy' >deploy.log
-OWNER=$(grep -oPm 1 'site\.\K\w{52}' deploy.log)
+OWNER=$(on a 'opus-node app list --json' | grep -oPm 1 'site\.\K\w{52}')
 example a 'opus-node gateway'
 shows 'hello, reader' on b 'curl -fsS --connect-to ::192.168.7.1: http://example.org:8000/'
 
 python3 -m http.server 8080 --bind 127.0.0.1 -d public >server.log 2>&1 &
 example a 'opus-node share' >share.log 2>&1 &
-shows "forward web.$OWNER" cat share.log
+shows 'forward web ' cat share.log
 example b 'opus-node forward' >forward.log 2>&1 &
 shows 'hello, reader' on b 'curl -fsS http://127.0.0.1:9000/'
 

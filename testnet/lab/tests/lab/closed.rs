@@ -6,6 +6,7 @@ use opus_apps::{Access, AppKind, Audience, PeerName, Permit, PermitClaim, Permit
 use opus_core::{Seed, seed::test_seed};
 use opus_ipc::message::{
     As, AttachParams, NodeStatus, Proto, ServedPort, TunnelOpen, Verdict,
+    machines::NetworkAmend,
     network::{NetworkUpdate, NewInvitation},
 };
 use opus_lab::{ClosedLab, Lab, LabConfig, Town};
@@ -18,6 +19,7 @@ use tokio::{
 
 const BAR: Duration = Duration::from_secs(5);
 const LIST_BAR: Duration = Duration::from_secs(30);
+const GROUPS: usize = 20;
 const SETTLE: Duration = Duration::from_secs(20);
 
 fn key() -> NetworkKey {
@@ -229,6 +231,75 @@ async fn revocation_and_expulsion_take_under_5_s_among_100_nodes() {
     assert_eq!(count(&lab, Membership::Member), 98);
 }
 
+/// Gives node `at` the statements that put each node into its group, or take it out.
+async fn set_groups(lab: &Lab, at: usize, groups: &[(usize, String)], is_in: bool, at_s: u64) {
+    let mut amend = NetworkAmend::default();
+    for (node, group) in groups {
+        amend.push(key().set_group(lab.id(*node), group, is_in, at_s).encode());
+    }
+    let client = lab.client(at).await.unwrap();
+    client.amend_network(&amend).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow: 100 real nodes"]
+async fn removal_takes_under_5_s_among_100_nodes() {
+    let (lab, _dir) = start(100, 99, test_seed(5)).await;
+    sleep(SETTLE).await;
+    let staff = |node| (node, "staff".to_owned());
+    set_groups(&lab, 40, &[staff(7), staff(70)], true, 1).await;
+    let mut spec = Spec::new("db", AppKind::Service, 1).unwrap();
+    spec.set_users(format!("staff,{}", PeerName(lab.id(8))).parse().unwrap());
+    let app = lab.deploy(&spec).await.unwrap().app.to_string();
+    sleep(BAR).await;
+
+    let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = server.local_addr().unwrap().port();
+    let mut params = AttachParams::new(&app, As::Replica);
+    params.ports = vec![ServedPort::new(Proto::Tcp, port, port)];
+    params.permit = Some(permit(&lab, 90, PermitRole::Serve));
+    let replica = lab.client(90).await.unwrap();
+    let _replica = replica.attach_with(params).await.unwrap();
+    let open = TunnelOpen {
+        app,
+        port: None,
+        proto: None,
+    };
+    let connect = async |node| {
+        let tunnel = lab.client(node).await.unwrap().tunnel(&open).await.unwrap();
+        (tunnel, server.accept().await.unwrap().0)
+    };
+    let [(_first, grouped), (_second, named), (_third, beyond)] =
+        [connect(7).await, connect(8).await, connect(70).await];
+
+    let leaving = [staff(7)];
+    let removal = set_groups(&lab, 40, &leaving, false, 2);
+    // A socket that was reset has no peer.
+    let cut = within_bar("removal from a group", async || {
+        grouped.peer_addr().is_err()
+    });
+    tokio::join!(removal, cut);
+    assert!(named.peer_addr().is_ok());
+    spec.version += 1;
+    spec.set_users("staff".parse().unwrap());
+    lab.deploy(&spec).await.unwrap();
+    within_bar("removal from an audience", async || {
+        named.peer_addr().is_err()
+    })
+    .await;
+
+    let side: Vec<usize> = (50..100).collect();
+    lab.wires().network().partition(&side).unwrap();
+    set_groups(&lab, 40, &[staff(70)], false, 2).await;
+    sleep(2 * SETTLE).await;
+    assert!(beyond.peer_addr().is_ok());
+    lab.wires().network().repair_all();
+    within_bar("removal across a partition", async || {
+        beyond.peer_addr().is_err()
+    })
+    .await;
+}
+
 /// Waits until each of three nodes lists all machines by name, and exactly `offline` as such.
 /// Returns the time that this takes.
 #[expect(
@@ -270,7 +341,7 @@ async fn time_until_listed(lab: &Lab, what: &str, offline: &[usize]) -> Duration
     began.elapsed()
 }
 
-/// One server, and homes that all join at the same moment.
+/// One server, and homes that all join at the same moment. Each is in a group.
 #[expect(
     clippy::print_stderr,
     reason = "docs/reference/performance.md has these figures"
@@ -297,6 +368,9 @@ async fn assert_town_lists_its_machines(homes: u32) {
     }
     eprintln!("all are admitted: {:?}", began.elapsed());
     let joined = time_until_listed(&lab, "after the last admission", &[]).await;
+    let group_of = |home| (home, format!("group-{}", home % GROUPS));
+    let groups: Vec<_> = (1..lab.len()).map(group_of).collect();
+    set_groups(&lab, 0, &groups, true, 1).await;
 
     sleep(3 * SETTLE).await;
     let traffic = || {

@@ -54,7 +54,7 @@ impl Expulsion {
         {
             network.driver.mutate(self.plan.announcer, |host, _| {
                 let gate = host.gate.as_mut().expect("the network is closed");
-                assert!(gate.admission.learn(&charter), "the charter is valid");
+                assert!(gate.admission().learn(&charter), "the charter is valid");
             });
         }
 
@@ -82,7 +82,11 @@ impl Expulsion {
             .hosts()
             .filter(|&(node, _)| node != self.plan.node)
         {
-            let admission = &host.gate.as_ref().expect("the network is closed").admission;
+            let admission = host
+                .gate
+                .as_ref()
+                .expect("the network is closed")
+                .admission();
             if admission.membership() != Membership::Member {
                 breaches.push(Breach::new("member", now, node, format!("{admission:?}")));
             }
@@ -101,7 +105,13 @@ impl Expulsion {
         }
 
         let host = network.active(node)?;
-        if host.gate.as_ref()?.admission.expelled().contains(&self.key) {
+        if host
+            .gate
+            .as_ref()?
+            .admission()
+            .expelled()
+            .contains(&self.key)
+        {
             self.informed.insert(node);
         }
         (self.informed.contains(&node) && host.admits(id_of(self.plan.node))).then(|| {

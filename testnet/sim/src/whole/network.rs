@@ -14,8 +14,8 @@ use rand::{RngExt, seq::IndexedRandom};
 
 use super::{
     node::{
-        Gate, MemoryStore, NetworkKeys, PieceDisk, PlantedDefect, TunnelEnds, WholeMessage,
-        WholeNode,
+        Gate, MemoryStore, NetworkKeys, PieceDisk, PlantedDefect, StoredGate, TunnelEnds,
+        WholeMessage, WholeNode,
     },
     owners::OwnerPlan,
 };
@@ -83,7 +83,7 @@ struct Disk {
     boots: u64,
     specs: Vec<Vec<u8>>,
     pieces: PieceDisk,
-    admission: Option<Vec<u8>>,
+    admission: Option<StoredGate>,
 }
 
 impl<'a> WholeNetwork<'a> {
@@ -176,7 +176,7 @@ impl<'a> WholeNetwork<'a> {
         let tunnels = TunnelEnds::new(seed.derive("tunnels", boots).rng(), self.defect);
         let mut host = WholeNode::new(stack, tunnels);
         if let Some(keys) = &self.keys {
-            host.gate = Some(Gate::new(keys, node, admission.as_deref(), self.defect));
+            host.gate = Some(Gate::new(keys, node, admission.as_ref(), seed, self.defect));
         }
         if let Some(site) = &self.owners.site
             && site.nodes().any(|willing| willing == node)
@@ -210,7 +210,7 @@ impl<'a> WholeNetwork<'a> {
             let specs = host.site().apps().map(|row| row.app.signed.encode());
             let disk = &mut self.disks[node];
             disk.specs = specs.collect();
-            disk.admission = host.gate.as_ref().map(|gate| gate.admission.encode());
+            disk.admission = host.gate.as_ref().map(Gate::store);
             if let Some(store) = &host.store {
                 disk.pieces = store.disk.clone();
             }
@@ -361,6 +361,10 @@ impl<'a> WholeNetwork<'a> {
     /// The number of a node's starts.
     pub(super) fn boots(&self, node: usize) -> u64 {
         self.disks[node].boots
+    }
+
+    pub(super) fn overlay_named(&self, name: &str) -> OverlayId {
+        overlay_of(name, &self.owner)
     }
 
     pub(super) fn site_name(&self) -> AppRef {

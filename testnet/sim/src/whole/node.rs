@@ -13,13 +13,13 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use opus_core::{Deadline, Input, Lane, Malformed, NodeId, Output, Time, codec};
+use opus_core::{Deadline, Input, Lane, Machine, Malformed, NodeId, Output, Time, codec};
 use opus_stack::{MachineCommand, Message, Node, NodeEvent};
 use opus_tunnel::Carrier;
 
 use self::{gate::GateMessage, tunnels::TunnelMessage};
 pub(super) use self::{
-    gate::{Gate, NetworkKeys},
+    gate::{Gate, NetworkKeys, StoredGate},
     store::{MemoryStore, PieceDisk},
     tunnels::{SessionKey, TunnelEnds},
 };
@@ -29,6 +29,7 @@ use crate::host::{Host, StackHost, Tally};
 const TAG_FETCH: u8 = 0;
 const TAG_TUNNEL: u8 = 1;
 const TAG_MEMBER: u8 = 2;
+const TAG_ROSTER: u8 = 3;
 
 /// The host of the kinds `whole` and `town`. It dereferences to its stack.
 #[derive(Debug)]
@@ -52,6 +53,7 @@ pub(super) enum WholeMessage {
     Fetch(Box<opus_fetch::Message>),
     Tunnel(TunnelMessage),
     Member(Box<GateMessage>),
+    Roster(Box<opus_member::RosterMessage>),
 }
 
 /// A defect that a test plants in a part which has no configuration.
@@ -63,6 +65,8 @@ pub(super) enum PlantedDefect {
     NeverResumes,
     /// An expulsion affects only new connections.
     KeepsExpelledPeers,
+    /// A group only grows.
+    KeepsFormerGroupMembers,
 }
 
 /// The parts that dial.
@@ -87,12 +91,13 @@ impl WholeNode {
         }
     }
 
-    /// Spreads and enforces the charter. Returns the peers whose connections must close.
+    /// Spreads and enforces the charter and the roster. Returns the peers whose connections must close.
     pub(super) fn poll_gate(&mut self, now: Time) -> Vec<NodeId> {
         let Some(gate) = &mut self.gate else {
             return Vec::new();
         };
         gate.sync_charter(now, &mut self.stack);
+        gate.sync_roster(now, &mut self.stack);
         gate.unwelcome_peers()
     }
 
@@ -118,6 +123,7 @@ impl WholeNode {
             self.stack.circuit(now, peer, true);
         } else {
             self.stack.handle(now, Input::Connected(peer));
+            self.gossip(now, Input::Connected(peer));
         }
         if let Some(store) = &mut self.store {
             store.handle(now, Input::Connected(peer));
@@ -138,6 +144,7 @@ impl WholeNode {
             self.stack.circuit(now, peer, false);
         } else {
             self.stack.handle(now, Input::Disconnected(peer));
+            self.gossip(now, Input::Disconnected(peer));
         }
         if let Some(store) = &mut self.store {
             store.handle(now, Input::Disconnected(peer));
@@ -166,6 +173,16 @@ impl WholeNode {
                 }
             }
             WholeMessage::Tunnel(message) => self.tunnels.on_message(now, from, &message),
+            WholeMessage::Roster(message) => {
+                let message = *message;
+                self.gossip(now, Input::Received { from, message });
+            }
+        }
+    }
+
+    fn gossip(&mut self, now: Time, input: gate::GossipInput) {
+        if let Some(gate) = &mut self.gate {
+            gate.gossip(now, input);
         }
     }
 
@@ -190,6 +207,11 @@ impl WholeNode {
         if let Some(output) = self.store.as_mut().and_then(MemoryStore::poll_output) {
             let wrap = |message| WholeMessage::Fetch(Box::new(message));
             return Some((NodePart::Store, output.map_message(wrap)));
+        }
+        // The gossip never dials.
+        if let Some(output) = self.gate.as_mut().and_then(Gate::poll_output) {
+            let wrap = |message| WholeMessage::Roster(Box::new(message));
+            return Some((NodePart::Stack, output.map_message(wrap)));
         }
         let output = self.tunnels.poll_output()?;
         Some((NodePart::Tunnels, output.map_message(WholeMessage::Tunnel)))
@@ -233,14 +255,19 @@ impl Host for WholeNode {
         if let Some(store) = &mut self.store {
             store.handle_timeout(now);
         }
+        if let Some(gate) = &mut self.gate {
+            gate.roster.handle_timeout(now);
+        }
     }
 
     fn poll_timeout(&self) -> Option<Deadline> {
         let store = self.store.as_ref().and_then(MemoryStore::poll_timeout);
-        match (self.stack.poll_timeout(), store) {
-            (Some(stack), Some(store)) if store.at < stack.at => Some(store),
-            (stack, store) => stack.or(store),
-        }
+        let roster = self
+            .gate
+            .as_ref()
+            .and_then(|gate| gate.roster.poll_timeout());
+        let all = [self.stack.poll_timeout(), store, roster];
+        all.into_iter().flatten().min_by_key(|deadline| deadline.at)
     }
 
     fn poll_output(&mut self) -> Option<WholeOutput> {
@@ -306,6 +333,10 @@ impl Host for WholeNode {
                 out.push(TAG_MEMBER);
                 codec::encode_into(message, out);
             }
+            WholeMessage::Roster(message) => {
+                out.push(TAG_ROSTER);
+                codec::encode_into(message, out);
+            }
         }
     }
 
@@ -314,6 +345,7 @@ impl Host for WholeNode {
             [TAG_FETCH, rest @ ..] => WholeMessage::Fetch(Box::new(codec::decode_wire(rest)?)),
             [TAG_TUNNEL, rest @ ..] => WholeMessage::Tunnel(codec::decode(rest, tunnels::LIMITS)?),
             [TAG_MEMBER, rest @ ..] => WholeMessage::Member(codec::decode(rest, gate::LIMITS)?),
+            [TAG_ROSTER, rest @ ..] => WholeMessage::Roster(Box::new(codec::decode_wire(rest)?)),
             _ => WholeMessage::Stack(Node::decode(bytes)?),
         })
     }
@@ -321,9 +353,10 @@ impl Host for WholeNode {
     fn tally(message: &WholeMessage) -> Tally {
         match message {
             WholeMessage::Stack(message) => Node::tally(message),
-            WholeMessage::Fetch(_) | WholeMessage::Tunnel(_) | WholeMessage::Member(_) => {
-                Tally::Other
-            }
+            WholeMessage::Fetch(_)
+            | WholeMessage::Tunnel(_)
+            | WholeMessage::Member(_)
+            | WholeMessage::Roster(_) => Tally::Other,
         }
     }
 

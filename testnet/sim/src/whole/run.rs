@@ -13,6 +13,7 @@ use opus_stack::NodeEvent;
 use super::{
     WholeOutcome,
     agents::AgentFault,
+    audiences::AudienceChanges,
     connection::EchoConnection,
     expulsion::Expulsion,
     faults::ActiveFaults,
@@ -44,6 +45,7 @@ pub(super) struct WholeRun<'a> {
     site: Option<HostedSite>,
     connection: Option<EchoConnection>,
     expulsion: Option<Expulsion>,
+    audiences: Option<AudienceChanges>,
     faults: ActiveFaults,
     invariants: Invariants,
     breaches: Vec<Breach>,
@@ -60,6 +62,10 @@ impl<'a> WholeRun<'a> {
             site: None,
             connection: network.owners.connection.map(EchoConnection::new),
             expulsion: expulsion.map(|(plan, keys)| Expulsion::new(plan, keys)),
+            audiences: network.owners.expulsion.map(|expulsion| {
+                let mut rng = network.seed.derive("audiences", 0).rng();
+                AudienceChanges::draw(plan, expulsion.announcer, &mut rng)
+            }),
             faults: ActiveFaults::default(),
             invariants: Invariants::new(&network),
             breaches: Vec::new(),
@@ -161,6 +167,9 @@ impl<'a> WholeRun<'a> {
             if let Some(expulsion) = &self.expulsion {
                 failing.extend(expulsion.check_recovery(network));
             }
+            if let (Some(audiences), Some(expelled)) = (&self.audiences, network.owners.expulsion) {
+                failing.extend(audiences.check_recovery(network, expelled.node));
+            }
 
             if failing.is_empty() {
                 return Some(waited);
@@ -199,6 +208,9 @@ impl<'a> WholeRun<'a> {
     fn tick_owners(&mut self) {
         if let Some(expulsion) = &mut self.expulsion {
             self.breaches.extend(expulsion.tick(&mut self.network));
+        }
+        if let Some(audiences) = &mut self.audiences {
+            self.breaches.extend(audiences.tick(&mut self.network));
         }
         if let Some(site) = &mut self.site {
             self.breaches.extend(site.tick(&mut self.network));

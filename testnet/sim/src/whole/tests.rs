@@ -196,6 +196,16 @@ fn finds_a_member_that_keeps_expelled_peers() {
 
 #[test]
 #[ignore = "slow"]
+fn finds_a_node_that_serves_former_group_members() {
+    assert_planted_found(
+        "outsider",
+        PlantedDefect::KeepsFormerGroupMembers,
+        |_, owners| owners.expulsion.is_some(),
+    );
+}
+
+#[test]
+#[ignore = "slow"]
 fn clients_of_faulty_agents_need_the_bypass() {
     use AgentFault::{DeadReplicas, EmptyLists, MuteAgent};
     let defect = configured(|config| config.overlays.site.cell.bypass_time = Duration::ZERO);

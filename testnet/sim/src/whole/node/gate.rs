@@ -1,20 +1,29 @@
-//! Runs [`Admission`] on each connection of a node in a closed network.
+//! Runs [`Admission`] on each connection of a node in a closed network, and spreads the roster.
 //!
 //! The id of a simulated node is its index, but certificates need real keys. The gate therefore
 //! translates between the two.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard},
+};
 
-use opus_apps::{AppRef, owner_of};
-use opus_core::{Input, Limits, Machine, NodeId, Seed, Time};
-use opus_member::{Admission, Hello, HelloReply, Invitation, NetworkKey, Ticket};
+use opus_apps::{AppRef, RosterView, owner_of};
+use opus_core::{Input, Limits, Machine, NodeId, Output, Seed, Time};
+use opus_member::{
+    Admission, Hello, HelloReply, Invitation, NetworkKey, RosterCommand, RosterGossip,
+    RosterMessage, SharedAdmission, Statement, Ticket,
+};
 use opus_site::{Command, DirectoryCommand};
-use opus_stack::{MachineCommand, Node};
+use opus_stack::{MachineCommand, Node, NodeEvent};
 use opus_tunnel::Carrier;
 use serde::{Deserialize, Serialize};
 
 use super::PlantedDefect;
-use crate::{driver::node_of, programs::NETWORK};
+use crate::{
+    driver::{id_of, node_of},
+    programs::NETWORK,
+};
 
 /// The protocol's limits, with a level for [`GateMessage`].
 pub(super) const LIMITS: Limits = Limits {
@@ -38,13 +47,28 @@ pub(crate) struct NetworkKeys {
 /// One node's membership, and the exchanges on its connections.
 #[derive(Debug)]
 pub(crate) struct Gate {
-    pub(crate) admission: Admission,
+    admission: Arc<GateAdmission>,
+    pub(super) roster: RosterGossip,
+    /// The revision of the roster that the site has.
+    revision: Option<(u64, u64)>,
     keys: Arc<NetworkKeys>,
     charter: AppRef,
     /// One entry for each connection.
     exchanges: BTreeMap<NodeId, GateExchange>,
     defect: Option<PlantedDefect>,
 }
+
+/// The files of a gate.
+#[derive(Clone, Debug)]
+pub(crate) struct StoredGate {
+    admission: Vec<u8>,
+    roster: Vec<u8>,
+}
+
+#[derive(Debug)]
+struct GateAdmission(Mutex<Admission>);
+
+pub(super) type GossipInput = Input<RosterCommand, RosterMessage>;
 
 /// A message of `/opus/member/1`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -87,6 +111,12 @@ impl NetworkKeys {
         self.ids[node_of(peer)]
     }
 
+    /// The inverse of [`Self::id`].
+    fn peer(&self, id: NodeId) -> NodeId {
+        let node = self.ids.iter().position(|&known| known == id);
+        id_of(node.expect("the roster has only nodes of the run"))
+    }
+
     fn ticket(&self) -> Ticket {
         Ticket {
             inviter: self.ids[FOUNDER],
@@ -113,29 +143,106 @@ impl NetworkKeys {
 }
 
 impl Gate {
-    /// `stored`: the result of [`Admission::encode`] when the node last stopped.
+    /// `stored`: the result of [`Self::store`] when the node last stopped.
     pub(crate) fn new(
         keys: &Arc<NetworkKeys>,
         node: usize,
-        stored: Option<&[u8]>,
+        stored: Option<&StoredGate>,
+        seed: Seed,
         defect: Option<PlantedDefect>,
     ) -> Self {
         let network = keys.network.network();
         let ticket = (node != FOUNDER).then(|| keys.ticket());
         let mut admission = Admission::new(network.clone(), keys.secrets[node], ticket);
         if let Some(stored) = stored {
-            admission.restore(stored).expect("the node has encoded it");
+            let restored = admission.restore(&stored.admission);
+            restored
+                .and_then(|()| admission.restore_roster(&stored.roster))
+                .expect("the node has encoded it");
         } else if node == FOUNDER {
             keys.found(&mut admission);
         }
 
+        let admission = Arc::new(GateAdmission(admission.into()));
+        let shared: Arc<GateAdmission> = Arc::clone(&admission);
         Self {
+            roster: RosterGossip::new(keys.ids[node], shared, seed.derive("roster", 0).rng()),
             admission,
+            revision: None,
             keys: Arc::clone(keys),
             charter: network.charter(),
             exchanges: BTreeMap::new(),
             defect,
         }
+    }
+
+    pub(crate) fn admission(&self) -> MutexGuard<'_, Admission> {
+        self.admission.lock()
+    }
+
+    pub(crate) fn store(&self) -> StoredGate {
+        let admission = self.admission();
+        StoredGate {
+            admission: admission.encode(),
+            roster: admission.encode_roster(),
+        }
+    }
+
+    /// Takes a statement of the network's key, and spreads it.
+    pub(crate) fn amend(&mut self, now: Time, statement: Statement) {
+        let accepted = self.admission().accept(NOW_S, statement, None);
+        accepted.expect("the key has signed it");
+        self.gossip(now, Input::Command(RosterCommand::Spread));
+    }
+
+    pub(super) fn gossip(&mut self, now: Time, mut input: GossipInput) {
+        if let Input::Connected(peer)
+        | Input::Disconnected(peer)
+        | Input::Received { from: peer, .. } = &mut input
+        {
+            *peer = self.keys.id(*peer);
+        }
+        self.roster.handle(now, input);
+    }
+
+    pub(super) fn poll_output(&mut self) -> Option<Output<RosterMessage, NodeEvent>> {
+        Some(match self.roster.poll_output()? {
+            Output::Send { to, message, lane } => Output::Send {
+                to: self.keys.peer(to),
+                message,
+                lane,
+            },
+            Output::Penalise(peer, offence) => Output::Penalise(self.keys.peer(peer), offence),
+            Output::Dial(_) | Output::Release(_) => unreachable!("the gossip never dials"),
+            Output::Event(never) => match never {},
+        })
+    }
+
+    /// Spreads new statements, and gives the site the groups and the expelled nodes.
+    pub(super) fn sync_roster(&mut self, now: Time, stack: &mut Node) {
+        let revision = Some(self.admission().view_revision());
+        if std::mem::replace(&mut self.revision, revision) == revision {
+            return;
+        }
+        self.gossip(now, Input::Command(RosterCommand::Spread));
+
+        let real = self.admission().view();
+        let peers = |ids: BTreeSet<NodeId>| ids.into_iter().map(|id| self.keys.peer(id)).collect();
+        let groups = real.groups.into_iter();
+        let mut view = RosterView {
+            is_closed: true,
+            expelled: peers(real.expelled),
+            groups: groups.map(|(group, ids)| (group, peers(ids))).collect(),
+            ..RosterView::default()
+        };
+        if self.defect == Some(PlantedDefect::KeepsFormerGroupMembers) {
+            for (group, former) in &stack.site().roster().groups {
+                view.groups.entry(group.clone()).or_default().extend(former);
+            }
+        }
+
+        let roster = Command::Directory(DirectoryCommand::Roster(view.into()));
+        stack.handle(now, Input::Command(MachineCommand::Site(roster)));
     }
 
     /// Returns the first message, unless a hole punch has only changed the carrier.
@@ -147,7 +254,9 @@ impl Gate {
 
         let stage = ExchangeStage::Greeted;
         self.exchanges.insert(peer, GateExchange { carrier, stage });
-        Some(GateMessage::Hello(self.admission.hello(self.keys.id(peer))))
+        Some(GateMessage::Hello(
+            self.admission().hello(self.keys.id(peer)),
+        ))
     }
 
     pub(super) fn on_disconnected(&mut self, peer: NodeId) {
@@ -156,7 +265,7 @@ impl Gate {
 
     /// Returns the reply.
     pub(super) fn on_hello(&mut self, peer: NodeId, hello: Hello) -> GateMessage {
-        let reply = self.admission.answer(NOW_S, self.keys.id(peer), &hello);
+        let reply = self.admission().answer(NOW_S, self.keys.id(peer), &hello);
         let exchange = self.exchanges.get_mut(&peer).expect("it is connected");
         exchange.stage = ExchangeStage::Answered {
             hello: Box::new(hello),
@@ -176,6 +285,7 @@ impl Gate {
         let id = self.keys.id(peer);
         let inviter = self
             .admission
+            .lock()
             .conclude(NOW_S, id, &hello, &sent, reply)
             .ok()?;
         exchange.stage = ExchangeStage::Admitted { inviter };
@@ -184,14 +294,14 @@ impl Gate {
 
     /// Passes the newer charter between the site, which spreads it, and the admission.
     pub(super) fn sync_charter(&mut self, now: Time, stack: &mut Node) {
-        let enforced = self.admission.version();
+        let enforced = self.admission().version();
         match stack.site().app(&self.charter) {
             Ok(row) if row.app.spec.version == enforced => {}
             Ok(row) if row.app.spec.version > enforced => {
-                self.admission.learn(&row.app.signed.encode());
+                self.admission().learn(&row.app.signed.encode());
             }
             Ok(_) | Err(_) => {
-                if let Some(signed) = self.admission.charter() {
+                if let Some(signed) = self.admission().charter() {
                     let restore = Command::Directory(DirectoryCommand::RestoreSpec(signed.into()));
                     stack.handle(now, Input::Command(MachineCommand::Site(restore)));
                 }
@@ -209,12 +319,26 @@ impl Gate {
         let is_unwelcome = |(peer, exchange): &(&NodeId, &GateExchange)| match exchange.stage {
             ExchangeStage::Greeted | ExchangeStage::Answered { .. } => false,
             ExchangeStage::Admitted { inviter } => {
-                self.admission.check(self.keys.id(**peer), inviter).is_err()
+                self.admission()
+                    .check(self.keys.id(**peer), inviter)
+                    .is_err()
                     && self.defect != Some(PlantedDefect::KeepsExpelledPeers)
             }
             ExchangeStage::Refused => true,
         };
         let unwelcome = self.exchanges.iter().filter(is_unwelcome);
         unwelcome.map(|(&peer, _)| peer).collect()
+    }
+}
+
+impl GateAdmission {
+    fn lock(&self) -> MutexGuard<'_, Admission> {
+        self.0.lock().expect("a panic ends the run")
+    }
+}
+
+impl SharedAdmission for GateAdmission {
+    fn with(&self, change: &mut dyn FnMut(&mut Admission, u64)) {
+        change(&mut self.lock(), NOW_S);
     }
 }
