@@ -10,11 +10,15 @@ use std::{
 use opus_apps::{ContentKind, Release};
 use opus_fetch::{
     Digest,
-    manifest::{FILES_MAX, Index, ListedFile, PATH_BYTES_MAX, PIECE_BYTES},
+    manifest::{FILES_MAX, Index, ListedFile, Manifest, PATH_BYTES_MAX, PIECE_BYTES},
 };
 use walkdir::WalkDir;
 
-use crate::rules::{self, HEADERS_PATH, HeaderRules, REDIRECTS_PATH, Redirects};
+use crate::{
+    name_hash::NameHash,
+    rules::{self, HEADERS_PATH, HeaderRules, REDIRECTS_PATH, Redirects, Visited},
+    secrets::SecretFiles,
+};
 
 /// Maximum entries of a folder, including directories. Links can multiply them.
 const ENTRIES_MAX: usize = 4 * FILES_MAX;
@@ -41,7 +45,11 @@ pub struct Package {
     pub skipped: Vec<PathBuf>,
     /// The lines of `_redirects` that have no effect, because a file has their path.
     pub overridden_lines: Vec<usize>,
+    /// See [`Index::is_spa`].
+    pub is_spa: bool,
     source: PathBuf,
+    has_dotfiles: bool,
+    headers: HeaderRules,
     manifest: Vec<Vec<u8>>,
 }
 
@@ -55,6 +63,8 @@ pub struct PackageError {
 
 impl Package {
     /// Reads a folder as a site, or a file as a component. Checks all limits before it hashes.
+    ///
+    /// Errors: among others, the folder has a secret file.
     pub fn read(path: &Path, options: PackageOptions) -> Result<Self, PackageError> {
         let source = path.canonicalize().map_err(|error| refusal(path, error))?;
         let mut skipped = Vec::new();
@@ -76,35 +86,84 @@ impl Package {
             }
         }
         files.sort_by(|a, b| a.path.cmp(&b.path));
-        let overridden_lines = check_rules(&source, &files)?;
+        let (headers, overridden_lines) = check_rules(&source, &files)?;
 
+        let mut secrets = SecretFiles::default();
         for file in &mut files {
             for offset in (0..file.bytes).step_by(PIECE_BYTES) {
                 let piece = read_piece(&source, file, offset)?;
+                if offset == 0 {
+                    secrets.examine(&file.path, &piece);
+                }
                 file.pieces.push(Digest::of(&piece));
             }
         }
+        if !secrets.is_empty() {
+            let problem = format!("would publish {secrets}; move secret files out of the folder");
+            return Err(refusal(path, problem));
+        }
+
+        let release = Release {
+            kind,
+            manifest: [0; 32],
+            files: u32::try_from(files.len()).unwrap_or(u32::MAX),
+            bytes: files.iter().map(|file| file.bytes).sum(),
+        };
+        let package = Self {
+            release,
+            files,
+            skipped,
+            overridden_lines,
+            is_spa: options.is_spa,
+            source,
+            has_dotfiles: options.has_dotfiles,
+            headers,
+            manifest: Vec::new(),
+        };
+        package.with_options(options)
+    }
+
+    /// The same source with other options. Reads it again only if they select other files.
+    pub fn with_options(mut self, options: PackageOptions) -> Result<Self, PackageError> {
+        if options.has_dotfiles != self.has_dotfiles {
+            return Self::read(&self.source, options);
+        }
+
+        self.is_spa = options.is_spa;
         let index = Index {
             is_spa: options.is_spa,
             env: options.env,
             pages: Vec::new(),
         };
-        let manifest = index.encode_with(&files);
-        Index::decode(&manifest[0])
-            .map_err(|error| refusal(path, format!("its paths or --env are too long: {error}")))?;
-        let release = Release {
-            kind,
-            manifest: Digest::of(&manifest[0]).0,
-            files: u32::try_from(files.len()).unwrap_or(u32::MAX),
-            bytes: files.iter().map(|file| file.bytes).sum(),
-        };
-        Ok(Self {
-            release,
-            files,
-            skipped,
-            overridden_lines,
-            source,
-            manifest,
+        self.manifest = index.encode_with(&self.files);
+        Index::decode(&self.manifest[0]).map_err(|error| {
+            refusal(
+                &self.source,
+                format!("its paths or --env are too long: {error}"),
+            )
+        })?;
+        self.release.manifest = Digest::of(&self.manifest[0]).0;
+        Ok(self)
+    }
+
+    /// Errors: it changes a file that the `live` release lets browsers keep, and its own rules do
+    /// not withdraw that promise.
+    pub fn check_immutable(
+        &self,
+        live: &Manifest,
+        live_headers: &HeaderRules,
+    ) -> Result<(), PackageError> {
+        let changed = self.files.iter().find(|file| {
+            !file.path.starts_with('/')
+                && live.file(&file.path).is_some_and(|old| old != *file)
+                && is_immutable(&file.path, live_headers)
+                && is_immutable(&file.path, &self.headers)
+        });
+
+        let problem = "has changed, but was served as immutable, so browsers keep the old one; \
+                       rename it, or give it Cache-Control: no-cache in _headers";
+        changed.map_or(Ok(()), |file| {
+            Err(refusal(&path_of(&self.source, &file.path), problem))
         })
     }
 
@@ -144,8 +203,30 @@ fn path_of(source: &Path, listed: &str) -> PathBuf {
         .collect()
 }
 
-/// Returns the lines of redirects that one of the sorted `files` overrides.
-fn check_rules(source: &Path, files: &[ListedFile]) -> Result<Vec<usize>, PackageError> {
+/// Rules for a particular host do not count, since a deployment knows none.
+fn is_immutable(path: &str, headers: &HeaderRules) -> bool {
+    let url = Visited {
+        is_tls: true,
+        host: "",
+        path,
+    };
+    let changes = headers.apply(url).unwrap_or_default();
+
+    match changes
+        .iter()
+        .rfind(|change| change.name == "cache-control")
+    {
+        Some(change) => (change.value.iter()).any(|value| value.contains("immutable")),
+        None => NameHash::of(path) == NameHash::Certain,
+    }
+}
+
+/// Returns the rules for headers, and the lines of redirects that one of the sorted `files`
+/// overrides.
+fn check_rules(
+    source: &Path,
+    files: &[ListedFile],
+) -> Result<(HeaderRules, Vec<usize>), PackageError> {
     let exists = |path: &str| {
         files
             .binary_search_by(|file| file.path.as_str().cmp(path))
@@ -161,7 +242,7 @@ fn check_rules(source: &Path, files: &[ListedFile]) -> Result<Vec<usize>, Packag
         io::Result::Ok(bytes)
     };
 
-    read(HEADERS_PATH)
+    let headers = read(HEADERS_PATH)
         .and_then(|bytes| Ok(HeaderRules::parse(&bytes)?))
         .map_err(|error| refusal(&path_of(source, HEADERS_PATH), error))?;
     let redirects = read(REDIRECTS_PATH)
@@ -173,11 +254,8 @@ fn check_rules(source: &Path, files: &[ListedFile]) -> Result<Vec<usize>, Packag
             .iter()
             .any(|suffix| exists([path, suffix].concat().trim_start_matches('/')))
     };
-    Ok(redirects
-        .unforced()
-        .filter(|(_, path)| has_file(path))
-        .map(|(line, _)| line)
-        .collect())
+    let overridden = redirects.unforced().filter(|(_, path)| has_file(path));
+    Ok((headers, overridden.map(|(line, _)| line).collect()))
 }
 
 fn read_piece(source: &Path, listed: &ListedFile, offset: u64) -> Result<Vec<u8>, PackageError> {

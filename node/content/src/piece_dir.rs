@@ -17,7 +17,11 @@ use opus_fetch::{
 };
 use opus_keys::sys;
 
-use crate::package::Package;
+use crate::{
+    package::Package,
+    rules::{FILE_BYTES_MAX, HEADERS_PATH, HeaderRules},
+    secrets::SecretFiles,
+};
 
 /// Allocation unit of common file systems.
 const BLOCK_BYTES: u64 = 4 << 10;
@@ -55,6 +59,11 @@ impl PieceDir {
     /// The directory at `path`, which the first write creates.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self(path.into())
+    }
+
+    /// The directory of the application with this overlay's number, below a node's `content`.
+    pub fn of_app(content: &Path, overlay: u64) -> Self {
+        Self(content.join(format!("{overlay:016x}")))
     }
 
     /// The disk space that a file of this size takes.
@@ -101,6 +110,32 @@ impl PieceDir {
             list.extend_from_slice(bytes.get(..page.bytes).unwrap_or_default());
         }
         Manifest::decode(index, &list).map_err(io::Error::other)
+    }
+
+    /// Reads the `_headers` of a release. Errors: those of [`Self::read`], or invalid rules.
+    pub fn header_rules(&self, manifest: &Manifest) -> io::Result<HeaderRules> {
+        let pieces = manifest
+            .file(HEADERS_PATH)
+            .into_iter()
+            .flat_map(|file| &file.pieces);
+        let mut bytes = Vec::new();
+        for piece in pieces.take(FILE_BYTES_MAX / PIECE_BYTES) {
+            bytes.extend_from_slice(&self.read(piece)?);
+        }
+        Ok(HeaderRules::parse(
+            opus_text::decode_stored(&bytes).as_bytes(),
+        )?)
+    }
+
+    /// The secret files of a release, among those that are on disk.
+    pub fn secret_files(&self, manifest: &Manifest) -> SecretFiles {
+        let mut secrets = SecretFiles::default();
+        for file in manifest.files() {
+            if let Some(Ok(start)) = file.pieces.first().map(|piece| self.read(piece)) {
+                secrets.examine(&file.path, &start);
+            }
+        }
+        secrets
     }
 
     /// Lists the pieces of a release. Errors: its manifest is invalid.

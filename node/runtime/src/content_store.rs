@@ -270,7 +270,7 @@ impl ContentStore {
         self.copies.entry(app).or_insert_with(|| {
             LocalCopy::open(
                 self.handle.clock().now(),
-                self.root.join(format!("{:016x}", app.0)),
+                opus_content::PieceDir::of_app(&self.root, app.0),
             )
         })
     }

@@ -8,13 +8,16 @@ use hyper::{
     header::{self, HeaderName, HeaderValue},
     http::request::Parts,
 };
-use opus_content::rules::{HeaderChange, Redirection, Visited};
+use opus_content::{
+    NameHash,
+    rules::{HeaderChange, Redirection, Visited},
+};
 use opus_fetch::Digest;
 
 pub use self::release::SiteRelease;
 use self::{
     file::FileReply,
-    names::{NameHash, hash_in, is_asset},
+    names::is_asset,
     select::{folder_location, normal_path},
 };
 use crate::{
@@ -81,10 +84,10 @@ pub async fn respond(
     let found = release.find(&path);
     let mut kept = None;
     if found.is_none()
-        && hash_in(&path) != NameHash::Absent
+        && NameHash::of(&path) != NameHash::Absent
         && release.redirects.apply(url, None, true).is_none()
     {
-        kept = Box::pin(find_kept(source, &path)).await;
+        kept = Box::pin(find_kept(source, release, &path)).await;
     }
     let (holder, outcome) = match &kept {
         Some((number, other)) => (other, PathOutcome::File(StatusCode::OK, *number)),
@@ -154,9 +157,15 @@ fn host_of(request: &Parts) -> String {
     host.unwrap_or_default().to_ascii_lowercase()
 }
 
-/// The file at `path` in another release, which an open page may need.
-async fn find_kept(source: &impl PieceReader, path: &str) -> Option<(usize, Arc<SiteRelease>)> {
-    let mut others = source.other_releases().await.into_iter();
+/// The file at `path` in another release than the `served` one, which an open page may need.
+async fn find_kept(
+    source: &impl PieceReader,
+    served: &SiteRelease,
+    path: &str,
+) -> Option<(usize, Arc<SiteRelease>)> {
+    let others = source.other_releases().await.into_iter();
+    // The other release is the newer one while an update spreads.
+    let mut others = others.filter(|other| served.is_recent() || other.is_recent());
     others.find_map(|other| Some((other.number_of(path)?, other)))
 }
 

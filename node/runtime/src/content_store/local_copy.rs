@@ -2,7 +2,7 @@
 //!
 //! [`CopyProgress`], [`CopyRoom`] and [`ReleaseChoice`] decide. This file works on the disk.
 
-use std::{collections::BTreeSet, fs, io, path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, fs, io, time::Duration};
 
 use bytes::Bytes;
 use opus_apps::{ContentKind, Precedence, Release};
@@ -49,8 +49,7 @@ pub(super) struct LocalCopy {
 }
 
 impl LocalCopy {
-    pub(super) fn open(now: Time, path: PathBuf) -> Self {
-        let dir = PieceDir::new(path);
+    pub(super) fn open(now: Time, dir: PieceDir) -> Self {
         let durable = DurableReleases::open(&dir);
         let kept_until = now + durable.complete().map_or(UPLOAD_TIME, |_| ORPHAN_TIME);
         Self {

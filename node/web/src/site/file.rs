@@ -9,6 +9,7 @@ use hyper::{
     header::{self, HeaderName, HeaderValue},
     http::request::Parts,
 };
+use opus_content::NameHash;
 use opus_fetch::{
     Digest,
     manifest::{ListedFile, PIECE_BYTES},
@@ -17,7 +18,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::{
     SiteRelease, failure,
-    names::{NameHash, has_own_charset, hash_in, is_compressible, media_type},
+    names::{has_own_charset, is_compressible, media_type},
     select::{accepts, byte_range, lists_tag},
 };
 use crate::{
@@ -152,7 +153,7 @@ impl<S: PieceReader> FileReply<'_, S> {
             content_type: value_of(
                 [media_type, if is_utf8 { "; charset=utf-8" } else { "" }].concat(),
             ),
-            is_immutable: hash_in(&file.path) == NameHash::Certain,
+            is_immutable: NameHash::of(&file.path) == NameHash::Certain,
             is_compressible: file.bytes >= COMPRESSED_BYTES_MIN && is_compressible(media_type),
             ready_forms: CODINGS
                 .map(|(.., ending)| self.release.number_of(&[&file.path, ending].concat())),

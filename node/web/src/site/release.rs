@@ -1,6 +1,6 @@
 //! One release of a site: its files, its rules, and the paths that lead to each file.
 
-use std::{collections::BTreeMap, io, sync::OnceLock};
+use std::{collections::BTreeMap, io, sync::OnceLock, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -9,6 +9,7 @@ use opus_fetch::{
     Digest,
     manifest::{Index, Manifest},
 };
+use tokio::time::Instant;
 use unicode_normalization::{UnicodeNormalization as _, is_nfc};
 
 use super::file::FileFacts;
@@ -18,6 +19,8 @@ use crate::cache::PieceReader;
 const READS_MAX: usize = 16;
 /// The memory of a parsed manifest or rule file, as a multiple of its size.
 const PARSED_FACTOR: usize = 4;
+/// Time after an update for which open pages get the files of their own release.
+const OVERLAP: Duration = Duration::from_secs(24 * 3_600);
 
 /// A release that is ready to be served.
 #[derive(Debug)]
@@ -33,12 +36,20 @@ pub struct SiteRelease {
     /// The files whose paths are decomposed, as macOS may write them, by the usual form.
     composed: BTreeMap<String, usize>,
     source_bytes: usize,
+    /// [`OVERLAP`] after its arrival at this node.
+    recent_until: Instant,
 }
 
 impl SiteRelease {
     /// Errors: `source` lacks a piece of the manifest or the rules, or they are invalid.
     pub async fn load(source: &impl PieceReader, digest: Digest) -> io::Result<Self> {
         let index = Index::decode(&source.piece(digest).await?).map_err(io::Error::other)?;
+        // The file's time survives restarts. A piece without a file has just been fetched.
+        let age = source
+            .open(digest)
+            .and_then(|(file, _)| file.metadata().ok()?.modified().ok()?.elapsed().ok());
+        let recent_until = Instant::now() + OVERLAP.saturating_sub(age.unwrap_or_default());
+
         let pages = index.pages.iter().map(|page| page.digest).collect();
         let list_bytes = index.pages.iter().map(|page| page.bytes).sum();
         let list = read_all(source, pages, list_bytes).await?;
@@ -67,12 +78,17 @@ impl SiteRelease {
                 .map(|(path, number)| (path.nfc().collect(), number))
                 .collect(),
             source_bytes: list.len() + redirects.len() + headers.len(),
+            recent_until,
             manifest,
         })
     }
 
     pub(crate) const fn memory_bytes(&self) -> usize {
         PARSED_FACTOR * self.source_bytes
+    }
+
+    pub(super) fn is_recent(&self) -> bool {
+        Instant::now() < self.recent_until
     }
 
     /// The file that answers a request for `path`.

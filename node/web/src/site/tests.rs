@@ -1,6 +1,6 @@
 //! Requests to a site's replica on a real socket.
 
-use std::{fs, io::Read as _, net::SocketAddr, sync::Arc};
+use std::{fs, io::Read as _, net::SocketAddr, sync::Arc, time::Duration};
 
 use hyper::{Request, Response, StatusCode};
 use opus_content::{Package, PackageOptions, PieceDir};
@@ -209,4 +209,61 @@ async fn large_file_is_the_same_from_cache_disk_and_brotli() {
     let mut text = Vec::new();
     brotli::BrotliDecompress(&mut &*body, &mut text).unwrap();
     assert!(text == large() && head.contains("Content-Encoding: br"));
+}
+
+/// A disk that also has the release before the served one.
+#[derive(Clone)]
+struct WithEarlier(DiskPieces, Arc<SiteRelease>);
+
+impl PieceReader for WithEarlier {
+    async fn piece(&self, digest: Digest) -> std::io::Result<bytes::Bytes> {
+        self.0.piece(digest).await
+    }
+
+    async fn other_releases(&self) -> Vec<Arc<SiteRelease>> {
+        vec![Arc::clone(&self.1)]
+    }
+}
+
+/// The status of a request for `path`, which an update has removed `hours` ago.
+async fn status_after_removal(path: &str, hours: u64) -> StatusCode {
+    let temp = tempfile::tempdir().unwrap();
+    let disk = DiskPieces(PieceDir::new(temp.path().join("pieces")).into());
+    let mut releases = Vec::new();
+    for (folder, name) in [("old", path), ("new", "index.html")] {
+        let www = temp.path().join(folder);
+        fs::create_dir(&www).unwrap();
+        fs::write(www.join(name), name).unwrap();
+        let package = Package::read(&www, PackageOptions::default()).unwrap();
+        let digest = disk.0.import(&package).unwrap();
+
+        let index = fs::File::open(disk.0.path_of(&digest)).unwrap();
+        let written = index.metadata().unwrap().modified().unwrap();
+        index
+            .set_modified(written - Duration::from_secs(hours * 3_600))
+            .unwrap();
+        releases.push(Arc::new(SiteRelease::load(&disk, digest).await.unwrap()));
+    }
+
+    let source = WithEarlier(disk, Arc::clone(&releases[0]));
+    let (request, ()) = Request::get(format!("/{path}"))
+        .body(())
+        .unwrap()
+        .into_parts();
+    let response = respond(&request, false, &releases[1], &Cache::for_site(), &source).await;
+    response.unwrap().status()
+}
+
+#[tokio::test]
+async fn only_parts_of_pages_outlive_their_release_for_a_day() {
+    for (path, hours, status) in [
+        ("app-1f3c9b2e.js", 23, 200),
+        ("logo.6ce24c58.svg", 0, 200),
+        ("app-1f3c9b2e.js", 25, 404),
+        ("payroll-9f86d081.pdf", 0, 404),
+        ("dump-3fa85f64.sql", 0, 404),
+        ("app-1f3c9b2e.js.map", 0, 404),
+    ] {
+        assert_eq!(status_after_removal(path, hours).await, status, "{path}");
+    }
 }
