@@ -23,6 +23,7 @@ mod files;
 mod overlays;
 mod paths;
 mod permits;
+mod published;
 mod replicas;
 mod stores;
 mod tunnels;
@@ -32,6 +33,13 @@ mod wires;
 const LIMIT_AGE_MAX: Duration = Duration::from_secs(600);
 
 pub(super) async fn run(ctx: &ServiceCtx, disk: &DiskProbe) -> Result<Vec<Check>, Stopped> {
+    let mut checks = quick(ctx, disk).await?;
+    checks.extend(published::check(ctx).await?);
+    Ok(checks)
+}
+
+/// The checks that are cheap enough for each `status`.
+pub(super) async fn quick(ctx: &ServiceCtx, disk: &DiskProbe) -> Result<Vec<Check>, Stopped> {
     // `status` reports the first failure. Membership and limits explain many others.
     let mut checks = Vec::from_iter(ctx.handle.gatekeeper().map(super::network::check));
     checks.extend(ctx.process.limiter.iter().flat_map(Limiter::checks));

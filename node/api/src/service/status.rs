@@ -19,7 +19,7 @@ pub(super) async fn status(
     disk: &DiskProbe,
     role: Role,
 ) -> Result<Status, Fault> {
-    let checks = doctor::run(ctx, disk).await?;
+    let checks = doctor::quick(ctx, disk).await?;
     let failed = checks.iter().find(|check| !check.ok).cloned();
     let (process, limiter) = (ctx.process.clone(), ctx.process.limiter.as_ref());
     let (limits, resources) = limiter.map(|it| (it.limits(), it.resources())).unzip();

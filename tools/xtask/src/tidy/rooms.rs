@@ -127,8 +127,8 @@ pub(super) const ROOMS: &[Room] = &[
         "apps config congestion content core dicast fetch fuzz-targets ipc keys market member \
          model overlay places poll probe relay site stack store swarm text transport tunnel web"),
     room("opus-api", "node/api", Kind::Network,
-        "apps config core dicast fetch http ipc keys market member model overlay places relay \
-         runtime site store swarm transport tunnel"),
+        "apps config content core dicast fetch http ipc keys market member model overlay places \
+         relay runtime site store swarm transport tunnel"),
     room("opus-gateway", "node/gateway", Kind::Network,
         "apps config core fetch http places runtime site swarm tls transport web"),
     room("opus-runner", "node/runner", Kind::Network,
@@ -141,8 +141,8 @@ pub(super) const ROOMS: &[Room] = &[
         "api apps config content core daemon features fetch gateway ipc keys member model \
          places runner runtime site swarm text tls transport"),
     room("opus-node", "node", Kind::Network,
-        "api apps cli config core fetch harness ipc market model probe relay runtime samples \
-         swarm transport"),
+        "api apps cli config content core daemon fetch harness ipc keys market model probe relay \
+         runtime samples swarm transport"),
     room("opus-chaos", "testnet/chaos", Kind::Pure, "core"),
     room("opus-harness", "testnet/harness", Kind::Plain, "apps chaos core ipc"),
     room("opus-net", "testnet/net", Kind::Pure, "core model"),
