@@ -9,7 +9,10 @@ use directories::BaseDirs;
 use ed25519_dalek::SigningKey;
 use rand::{TryRng, rngs::SysRng};
 
-use crate::envelope::{Defect, FileKind};
+use crate::{
+    envelope::{Defect, FileKind},
+    sys::SudoCaller,
+};
 
 /// Name of a node's key in its data directory.
 pub const NODE_KEY_FILE: &str = "identity.key";
@@ -20,6 +23,9 @@ const KIND: FileKind = FileKind {
     version: 1,
     bytes_max: 32,
 };
+
+/// The owner's key, in a user's configuration directory.
+const OWNER_KEY_PATH: &str = "opus/owner.key";
 
 /// Permission bits of group and others.
 const MODE_OTHERS: u32 = 0o077;
@@ -89,18 +95,32 @@ impl Key {
     }
 
     /// Like [`Key::load_or_create`], for an owner's key. Also creates missing directories, for the
-    /// user alone, and accepts a key that another command creates at the same moment.
+    /// user alone, and accepts a key that another command creates at the same moment. Under `sudo`,
+    /// what it creates in a directory of the caller belongs to the caller.
     ///
     /// Errors: [`KeyError`].
     pub fn open(path: &Path) -> Result<(Self, bool), KeyError> {
+        let absolute = std::path::absolute(path).map_err(failed("open", path))?;
+        let missing = absolute.ancestors().take_while(|part| !part.exists());
+        let missing: Vec<_> = missing.collect();
+
         if let Some(parent) = path.parent() {
             let created = crate::sys::create_dir(parent, 0o700);
             created.map_err(failed("create the directory of", path))?;
         }
-        match Self::load_or_create(path) {
-            Err(KeyError::Exists { .. }) => Ok((Self::load(path)?, false)),
-            opened => opened,
+        let opened = match Self::load_or_create(path) {
+            Err(KeyError::Exists { .. }) => (Self::load(path)?, false),
+            opened => opened?,
+        };
+
+        if let Some(existing) = missing.last().and_then(|top| top.parent())
+            && let Some(caller) = SudoCaller::find()
+            && caller.owns(existing)
+        {
+            let taken = missing.iter().try_for_each(|part| caller.take(part));
+            taken.map_err(failed("hand over", path))?;
         }
+        Ok(opened)
     }
 
     /// Loads the key from `path`. Errors: [`KeyError`].
@@ -150,8 +170,18 @@ impl Key {
 }
 
 /// The path of the user's own key as an owner of applications. `None` without a home directory.
+///
+/// Under `sudo`, it is the caller's, so that commands with and without `sudo` use one key. Only a
+/// key that root already has goes first.
 pub fn default_owner_key() -> Option<PathBuf> {
-    BaseDirs::new().map(|base| base.config_dir().join("opus/owner.key"))
+    let own = BaseDirs::new().map(|base| base.config_dir().join(OWNER_KEY_PATH));
+    if own.as_ref().is_some_and(|path| path.exists()) {
+        return own;
+    }
+
+    let caller = SudoCaller::find().filter(|caller| caller.owns(&caller.home));
+    let callers = caller.map(|caller| caller.home.join(".config").join(OWNER_KEY_PATH));
+    callers.or(own)
 }
 
 /// Draws 32 bytes from the system's generator. Errors: [`KeyError::Randomness`].

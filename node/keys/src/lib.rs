@@ -12,10 +12,12 @@
 mod envelope;
 mod key;
 mod replace;
+mod staged;
 pub mod sys;
 
 pub use self::{
     envelope::{Defect, FileKind},
     key::{Key, KeyError, NODE_KEY_FILE, default_owner_key, random_secret, write_new},
     replace::{remove_unfinished, replace_file},
+    staged::StagedFile,
 };

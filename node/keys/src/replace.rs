@@ -11,7 +11,7 @@ use tempfile::NamedTempFile;
 use crate::sys;
 
 /// Start of the name of a file that is being written.
-const UNFINISHED: &str = ".opus-writing-";
+pub(crate) const UNFINISHED: &str = ".opus-writing-";
 
 /// Replaces or creates the file at `path`, and returns once it is on disk. That takes two syncs.
 ///
@@ -58,7 +58,7 @@ fn stage(path: &Path, content: &[u8], mode: u32) -> io::Result<NamedTempFile> {
     Ok(staged)
 }
 
-fn sync_folder(path: &Path) -> io::Result<()> {
+pub(crate) fn sync_folder(path: &Path) -> io::Result<()> {
     match File::open(folder_of(path))?.sync_all() {
         // The shared folders of virtual machines and some network drives cannot sync a folder.
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
@@ -66,7 +66,7 @@ fn sync_folder(path: &Path) -> io::Result<()> {
     }
 }
 
-fn folder_of(path: &Path) -> PathBuf {
+pub(crate) fn folder_of(path: &Path) -> PathBuf {
     or_current(path.parent().unwrap_or(path))
 }
 

@@ -1,13 +1,55 @@
-//! Platform code for files: permissions, disk space and the limit on open files.
+//! Platform code for files: permissions, disk space, the limit on open files, and `sudo`.
 
 use std::{
-    fs::{DirBuilder, Metadata, OpenOptions, Permissions},
+    fs::{DirBuilder, File, Metadata, OpenOptions, Permissions},
     io,
     os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt},
-    path::Path,
+    path::{Path, PathBuf},
+    process::Command,
 };
 
 use rustix::process::{Resource, Rlimit, geteuid, getrlimit, setrlimit};
+
+/// The user who has called `sudo`.
+#[derive(Debug)]
+pub struct SudoCaller {
+    /// The home directory, which may not exist.
+    pub home: PathBuf,
+    uid: u32,
+    gid: u32,
+}
+
+impl SudoCaller {
+    /// `None` unless this process is root's, and `sudo` has started it.
+    pub fn find() -> Option<Self> {
+        let user = std::env::var("SUDO_USER").ok()?;
+        if !is_root() {
+            return None;
+        }
+
+        let entry = Command::new("getent")
+            .args(["passwd", "--", &user])
+            .output();
+        let entry = String::from_utf8(entry.ok()?.stdout).ok()?;
+        let [_, _, uid, gid, _, home, ..] = entry.split(':').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let caller = Self {
+            home: home.into(),
+            uid: uid.parse().ok()?,
+            gid: gid.parse().ok()?,
+        };
+        caller.home.is_absolute().then_some(caller)
+    }
+
+    pub(crate) fn owns(&self, path: &Path) -> bool {
+        path.metadata().is_ok_and(|file| file.uid() == self.uid)
+    }
+
+    pub(crate) fn take(&self, path: &Path) -> io::Result<()> {
+        std::os::unix::fs::lchown(path, Some(self.uid), Some(self.gid))
+    }
+}
 
 /// Creates a directory and its parents with `mode`, unless they exist.
 pub fn create_dir(path: &Path, mode: u32) -> io::Result<()> {
@@ -19,6 +61,43 @@ pub fn private_file() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(false).mode(0o600);
     options
+}
+
+/// A private file in `folder` that [`name_file`] can name later, if the system has such files.
+pub(crate) fn nameless_file(folder: &Path) -> Option<File> {
+    #[cfg(target_os = "linux")]
+    let flags = Some(rustix::fs::OFlags::TMPFILE.bits().cast_signed());
+    #[cfg(not(target_os = "linux"))]
+    let flags = None;
+
+    let mut options = private_file();
+    let file = options
+        .create(false)
+        .custom_flags(flags?)
+        .open(folder)
+        .ok()?;
+    path_of(&file).exists().then_some(file)
+}
+
+/// Errors: `AlreadyExists`, among others.
+pub(crate) fn name_file(file: &File, path: &Path) -> io::Result<()> {
+    use rustix::fs::{AtFlags, CWD, linkat};
+    Ok(linkat(
+        CWD,
+        path_of(file),
+        CWD,
+        path,
+        AtFlags::SYMLINK_FOLLOW,
+    )?)
+}
+
+fn path_of(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(file)).into()
+}
+
+/// Whether two descriptions are of one file, pipe or device.
+pub fn is_same_file(first: &Metadata, second: &Metadata) -> bool {
+    (first.dev(), first.ino()) == (second.dev(), second.ino())
 }
 
 /// The permissions with these bits.
@@ -71,7 +150,7 @@ pub fn file_identity(metadata: &Metadata) -> u64 {
 ///
 /// Errors: `Unsupported` except on Linux.
 pub fn sync_file_system(path: &Path) -> io::Result<()> {
-    let dir = std::fs::File::open(path)?;
+    let dir = File::open(path)?;
     #[cfg(target_os = "linux")]
     return Ok(rustix::fs::syncfs(dir)?);
     #[cfg(not(target_os = "linux"))]
