@@ -138,17 +138,12 @@ pub(super) fn join(global: &Global, args: &JoinArgs) -> Result<Exit, Failure> {
     let dir = join::config_dir(&sources)?;
     // An error in the other settings must not leave a stored invitation behind.
     let (_, own) = Config::load(&without_invitations(sources.clone()))?;
+    join::require_shared_key(&invite, own.value(&keys::PSK_FILE).is_some())?;
     confirm(&mut invite, args.yes, sources.clone());
     let lock = join::lock(&invite, &dir, &sources)?;
     let backup = Backup::of(&dir);
     let file = join::store(&invite, &dir, &sources)?;
     let stored = Backup::of(&dir);
-    if invite.access == Access::Private && own.value(&keys::PSK_FILE).is_none() {
-        warn(
-            "the network is private, and the code has no key, so the node cannot connect; \
-             set psk_file, or ask for a code from `opus-node invite --with-key`",
-        );
-    }
     warn_of_overrides(&invite, &dir, run::prepare(global, &args.run)?);
     run::run(global, &args.run, StartedBy::Join, lock).map_err(|mut failure| {
         if failure.exit == Exit::Denied && backup.restore(&dir, &stored).is_ok() {

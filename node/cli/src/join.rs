@@ -6,10 +6,10 @@ use std::{
     time::Duration,
 };
 
-use opus_config::{Sources, keys, owner, state::StateDir};
+use opus_config::{Config, Sources, keys, owner, state::StateDir};
 use opus_daemon::{
     backup::free_path,
-    invite::{Invite, InviteLock, JOINED_FILE, KEY_FILE, TICKET_FILE},
+    invite::{Access, Invite, InviteLock, JOINED_FILE, KEY_FILE, TICKET_FILE, record_open_network},
 };
 use opus_ipc::message::NodeDrain;
 use tokio::time::{sleep, timeout};
@@ -32,6 +32,17 @@ struct NodePaths {
     socket: PathBuf,
 }
 
+/// Errors: `invite` lacks the key of its private network. The node would reach no member, and would
+/// meanwhile admit any node without that key.
+pub(super) fn require_shared_key(invite: &Invite, has_own_key: bool) -> Result<(), Failure> {
+    if invite.access != Access::Private || has_own_key {
+        return Ok(());
+    }
+
+    let failure = Failure::failed("the network is private, and the code has no key").unchanged();
+    Err(failure.help("set psk_file, or ask for a code from `opus-node invite --with-key`"))
+}
+
 /// Locks `dir` for [`store`]. A command that is refused does not create it.
 pub(super) fn lock(invite: &Invite, dir: &Path, sources: &Sources) -> Result<InviteLock, Failure> {
     if !dir.exists() {
@@ -48,6 +59,10 @@ pub(super) fn store(invite: &Invite, dir: &Path, sources: &Sources) -> Result<Pa
     let new = NodePaths::of(sources, Some(invite));
     new.require_unused(sources)?;
     keep_limits(&old.data_dir, &new.data_dir)?;
+    if let Ok((config, _)) = Config::load(&sources.clone().without_pipe()) {
+        record_open_network(&config)?;
+    }
+
     let stored = invite.store(dir)?;
     note(&format!(
         "joining {}; `opus-node run` finds these settings in {}",

@@ -22,7 +22,10 @@ use std::{
 use data_encoding::{BASE32_NOPAD, HEXLOWER};
 use libp2p::{Multiaddr, pnet::PreSharedKey};
 use opus_apps::pasted;
-use opus_config::keys::{self, Key};
+use opus_config::{
+    Config,
+    keys::{self, Key},
+};
 use opus_core::NodeId;
 use opus_member::Ticket;
 use opus_text::file::read_document;
@@ -36,6 +39,10 @@ pub const KEY_FILE: &str = "joined.psk";
 
 /// The file next to [`JOINED_FILE`] that holds the inviter and the secret of a ticket, in hex.
 pub const TICKET_FILE: &str = "joined.ticket";
+
+/// The file in the data directory that names the network of the state, and that name if it is open.
+pub(crate) const NETWORK_FILE: &str = "network";
+pub(crate) const OPEN_NETWORK: &str = "open";
 
 /// Maximum addresses in an invitation.
 pub const ADDRESSES_MAX: usize = 3;
@@ -218,6 +225,18 @@ impl Backup {
         }
         Ok(())
     }
+}
+
+/// Marks the state of an open node that is about to accept an invitation, so that it stays behind.
+///
+/// `config` lacks that invitation. The node may be running, and may belong to another user.
+pub fn record_open_network(config: &Config) -> Result<(), StoreError> {
+    let is_open = config.net.network_key.is_none() && config.net.psk_file.is_none();
+    let dir = &config.data_dir;
+    if is_open && dir.exists() && !dir.join(NETWORK_FILE).exists() {
+        replace(dir, NETWORK_FILE, OPEN_NETWORK, 0o644)?;
+    }
+    Ok(())
 }
 
 /// Reads a [`TICKET_FILE`]. Errors: it is unreadable, or has another format.

@@ -2,7 +2,8 @@
 //!
 //! The file `network` names the network that the state belongs to. On entering another one, the
 //! state moves to `networks/NAME/`, and it returns with the node. Each step can be repeated, so
-//! the next start completes an interrupted move.
+//! the next start completes an interrupted move. A node that closes its own network keeps the
+//! state, whereas an invitation leads to the network of other people.
 
 use std::{
     fs, io,
@@ -17,11 +18,9 @@ use opus_config::{
 use opus_member::ClosedNetwork;
 use opus_runtime::admission::FILE_PREFIX;
 
-use crate::invite::KEY_FILE;
+use crate::invite::{KEY_FILE, NETWORK_FILE as FILE, OPEN_NETWORK as OPEN};
 
-const FILE: &str = "network";
 const DIR: &str = "networks";
-const OPEN: &str = "open";
 /// Prefixes for a network with a network key, and for one with a shared key alone.
 const CLOSED: &str = "closed-";
 const KEYED: &str = "keyed-";
@@ -45,7 +44,7 @@ pub(super) struct NetworkScope {
     name: String,
     /// Its name if it had no network key.
     unclosed_name: String,
-    /// Whether the shared key comes from an invitation.
+    /// Whether the node has entered it with an invitation.
     is_invited: bool,
 }
 
@@ -73,13 +72,16 @@ impl NetworkScope {
             .network_key
             .map(|key| format!("{CLOSED}{:016x}", id(key)));
 
+        // `create` stores its shared key like an invitation's, but has no ticket.
+        let is_invited = if closed_name.is_some() {
+            config.net.ticket_file.is_some()
+        } else {
+            (config.net.psk_file.iter()).any(|path| path.ends_with(KEY_FILE))
+        };
+
         Some(Self {
             dir: dir.clone(),
-            is_invited: config
-                .net
-                .psk_file
-                .as_ref()
-                .is_some_and(|path| path.ends_with(KEY_FILE)),
+            is_invited,
             name: closed_name.unwrap_or_else(|| unclosed_name.clone()),
             unclosed_name,
         })
@@ -104,7 +106,8 @@ impl NetworkScope {
             move_state(self.dir.path(), &stored)?;
             self.record()?;
             owner.clone_from(&self.name);
-            aside = Some(stored);
+            // Only an empty directory can be removed, as that of a new node.
+            aside = fs::remove_dir(&stored).is_err().then_some(stored);
         }
 
         let stored = self.aside_dir(&owner);
@@ -132,11 +135,16 @@ impl NetworkScope {
 
     /// Whether this network may take over the state of `owner`.
     fn may_inherit(&self, owner: &str) -> bool {
-        // An operator who replaces the shared key in the settings means the same network.
-        let has_new_key =
-            owner.starts_with(KEYED) && self.name.starts_with(KEYED) && !self.is_invited;
-        let admits_fewer = owner == OPEN || owner == self.unclosed_name;
-        (has_new_key || admits_fewer) && !self.aside_dir(&self.name).exists()
+        let is_keyed = self.name.starts_with(KEYED);
+        let is_same_team = if self.is_invited {
+            // Released nodes with a shared key have no record, and so seem to be open.
+            is_keyed && owner == OPEN && self.recorded().is_none()
+        } else {
+            // An operator who replaces the shared key in the settings means the same network.
+            let has_new_key = is_keyed && owner.starts_with(KEYED);
+            has_new_key || owner == OPEN || owner == self.unclosed_name
+        };
+        is_same_team && !self.aside_dir(&self.name).exists()
     }
 
     fn owner(&self) -> String {
@@ -225,7 +233,7 @@ mod tests {
             dir: StateDir::open(dir).unwrap(),
             name: name.to_owned(),
             unclosed_name: OPEN.to_owned(),
-            is_invited: name != REKEYED,
+            is_invited: ![FAMILY, REKEYED].contains(&name),
         }
     }
 
@@ -252,11 +260,28 @@ mod tests {
 
     #[test]
     fn closing_a_network_or_changing_its_key_keeps_the_state() {
-        for (old, new) in [(OPEN, FAMILY), (OPEN, OFFICE), (OFFICE, REKEYED)] {
+        for (old, new) in [(OPEN, FAMILY), (OPEN, REKEYED), (OFFICE, REKEYED)] {
             let dir = tempfile::tempdir().unwrap();
             visit(dir.path(), old);
             assert_eq!(visit(dir.path(), new).unwrap(), old);
         }
+    }
+
+    #[test]
+    fn invitation_leaves_the_state_of_an_open_network_behind() {
+        for invited in [CLUB, OFFICE] {
+            let dir = tempfile::tempdir().unwrap();
+            visit(dir.path(), OPEN);
+            assert_eq!(visit(dir.path(), invited), None);
+            assert_eq!(visit(dir.path(), OPEN).unwrap(), OPEN);
+        }
+    }
+
+    #[test]
+    fn released_state_of_a_keyed_network_stays() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("specs"), "released").unwrap();
+        assert_eq!(visit(dir.path(), OFFICE).unwrap(), "released");
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::{fs, path::PathBuf, time::Duration};
 use opus_config::{BaseDirectories, Config, Sources};
 use opus_daemon::{
     backup::NodePlaces,
-    invite::{Backup, Invite, InviteLock},
+    invite::{Backup, Invite, InviteLock, record_open_network},
     systemd::Scope,
 };
 use opus_ipc::{
@@ -137,6 +137,7 @@ impl Installer {
             // A user's data directory depends on the network.
             if let Ok(old) = super::config(directories(self.scope), None, dir) {
                 join::keep_limits(&old.data_dir, &config.data_dir)?;
+                record_open_network(&old)?;
             }
 
             let stored = invite.store(dir)?;
