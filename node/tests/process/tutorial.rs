@@ -40,6 +40,9 @@ async fn tutorial_runs_as_written() {
     let probe = format!("curl --version && {HAS_PYTHON} && {HAS_NODE_JS}");
     require(&bench, &probe).await;
     run_page(&bench, include_str!("../../../docs/guides/tutorial.md")).await;
+
+    // The page's server shows this folder, which must have no key.
+    assert_eq!(fs::read_dir(bench.path("public")).unwrap().count(), 1);
 }
 
 #[tokio::test]
