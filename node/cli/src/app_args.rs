@@ -32,9 +32,9 @@ pub(super) enum AppCommand {
     Sign {
         /// Spec file
         file: PathBuf,
-        /// Key file of the owner
+        /// Key file of the owner [default: the one that share and deploy create]
         #[arg(long, value_name = "FILE")]
-        key: PathBuf,
+        key: Option<PathBuf>,
         /// Output file for the signed spec
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
@@ -75,6 +75,9 @@ pub(super) enum AppCommand {
     Ban {
         /// Application, as name or name.owner
         app: String,
+        /// Ban it even if that deletes the only copy of its store
+        #[arg(long)]
+        yes: bool,
     },
     /// Let this node host a banned application again
     Unban {
@@ -134,9 +137,9 @@ pub(super) struct TuneArgs {
     /// Let the network choose the knob
     #[arg(long, group = "knob")]
     pub(super) auto: bool,
-    /// Key file of the owner
+    /// Key file of the owner [default: the one that share and deploy create]
     #[arg(long, value_name = "FILE")]
-    pub(super) key: PathBuf,
+    pub(super) key: Option<PathBuf>,
     /// Show the result without applying it
     #[arg(long)]
     pub(super) dry_run: bool,
@@ -186,9 +189,9 @@ pub(super) struct PermitArgs {
     #[arg(long, ignore_case = true)]
     #[arg(value_parser = ["send", "serve", "receive", "connect", "read", "write"])]
     pub(super) role: String,
-    /// Key file of the owner
+    /// Key file of the owner [default: the one that share and deploy create]
     #[arg(long, value_name = "FILE")]
-    pub(super) key: PathBuf,
+    pub(super) key: Option<PathBuf>,
     /// Expiry, as 2031-05-17 (end of that day, UTC) or 2031-05-17T18:00:00+02:00 [default: none]
     #[arg(long, value_name = "DATE")]
     pub(super) until: Option<String>,
@@ -205,7 +208,7 @@ pub(super) struct RevokeArgs {
     /// Name or peer id of the node that loses its permits; may be repeated
     #[arg(long, value_name = "PEER", required = true)]
     pub(super) node: Vec<String>,
-    /// Key file of the owner
+    /// Key file of the owner [default: the one that share and deploy create]
     #[arg(long, value_name = "FILE")]
-    pub(super) key: PathBuf,
+    pub(super) key: Option<PathBuf>,
 }

@@ -38,7 +38,10 @@ use super::{
 pub(super) fn app(global: &Global, args: &AppArgs, output: &mut Output) -> Result<Exit, Failure> {
     match &args.command {
         AppCommand::Init { file, kind, name } => init(file, *kind, name.as_deref(), output),
-        AppCommand::Sign { file, key, out } => sign(global, file, key, out, output),
+        AppCommand::Sign { file, key, out } => {
+            let key = super::owner::key_or_default(key.as_deref())?;
+            sign(global, file, &key, out, output)
+        }
         AppCommand::Deploy(args) => blocking(deploy(global, args, output)),
         AppCommand::Update(args) => blocking(update(global, args, output)),
         AppCommand::Tune(args) => blocking(tune::tune(global, args, output)),
@@ -52,7 +55,10 @@ pub(super) fn app(global: &Global, args: &AppArgs, output: &mut Output) -> Resul
         AppCommand::Grant(args) => grant(global, args, output),
         AppCommand::Permit(args) => permit::permit(global, args, output),
         AppCommand::Revoke(args) => blocking(permit::revoke(global, args, output)),
-        AppCommand::Ban { app } => blocking(limit::ban(global, app, true, output)),
+        AppCommand::Ban { app, yes } => blocking(async {
+            state::check_ban(&connect(global).await?, app, *yes).await?;
+            limit::ban(global, app, true, output).await
+        }),
         AppCommand::Unban { app } => blocking(limit::ban(global, app, false, output)),
         AppCommand::Why { app } => blocking(market::why(global, app, output)),
         AppCommand::Show { app } => blocking(show(global, app, output)),

@@ -1,9 +1,10 @@
 //! `backup` and `restore`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use opus_api::page::words::{Unit, count, span};
 use opus_config::{BaseDirectories, identity, keys, layers::Values, wall_clock::since_1970};
+use opus_content::SecretKind;
 use opus_daemon::backup::{BackupError, RestoreMode, VerifiedBackup, pack};
 use opus_ipc::message::{ConfigView, NodeConfig, network::NetworkUpdate};
 use serde_json::json;
@@ -15,22 +16,25 @@ use super::{
     exit::{Exit, Failure},
     output::{Output, note, warn},
     places::{has_identity, header_of, places_for, view_of},
+    secret_output::SecretOutput,
     service::{self, ServiceChoice},
     sources::sources,
     state::has_stores,
+    sys::stdio::RawInput,
 };
 
 /// Options of `backup`.
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct BackupArgs {
-    /// The file to write. It contains secret keys, but no stores: state export saves those
+    /// The file to write, or - for standard output. It contains secret keys, but no stores: state
+    /// export saves those
     file: PathBuf,
 }
 
 /// Options of `restore`.
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct RestoreArgs {
-    /// A file from `opus-node backup`
+    /// A file from `opus-node backup`; - reads standard input
     file: PathBuf,
     /// Set another node's identity and keys aside, instead of refusing
     #[arg(long)]
@@ -47,7 +51,10 @@ pub(super) fn backup(
 ) -> Result<Exit, Failure> {
     let settings = settings_of_node(global)?;
     let header = header_of(&settings, &BaseDirectories::of_process())?;
-    let summary = pack(&header, &args.file).map_err(Failure::of_backup)?;
+    let mut to = SecretOutput::open(&args.file, SecretKind::Backup)?;
+    let is_stdout = to.is_stdout();
+    let summary = pack(&header, &mut to, &args.file).map_err(Failure::of_backup)?;
+    to.finish().map_err(Failure::cannot("write", &args.file))?;
 
     let has_network_key = summary.keys.iter().any(|name| name == "network.key");
     if settings.text(keys::NETWORK_KEY.name).is_some() && !has_network_key {
@@ -66,20 +73,19 @@ pub(super) fn backup(
         "file": args.file, "peer_id": header.peer, "network": header.network,
         "files": summary.files, "bytes": summary.bytes, "keys": summary.keys,
     });
-    output.done(&document, |to| {
-        let (files, size) = (
-            count(summary.files, "file"),
-            Unit::Bytes.about(summary.bytes),
-        );
-        let keys = [&[identity::FILE.to_owned()][..], &summary.keys]
-            .concat()
-            .join(", ");
-        writeln!(
-            to,
-            "saved {files}, {size}, of the node {}\nkeys: {keys}",
-            header.peer
-        )
-    })
+    let keys = [&[identity::FILE.to_owned()][..], &summary.keys].concat();
+    let text = format!(
+        "saved {}, {}, of the node {}\nkeys: {}",
+        count(summary.files, "file"),
+        Unit::Bytes.about(summary.bytes),
+        header.peer,
+        keys.join(", ")
+    );
+    if is_stdout {
+        note(&text);
+        return Ok(Exit::Done);
+    }
+    output.done(&document, |to| writeln!(to, "{text}"))
 }
 
 /// Puts a backup where this user's node, or the service, finds it.
@@ -97,7 +103,7 @@ pub(super) fn restore(
         );
         failure
     };
-    let backup = VerifiedBackup::open(&args.file).map_err(refused)?;
+    let backup = open(&args.file).map_err(refused)?;
     let header = &backup.header;
 
     let installer = args.service.installer(global, "restore FILE")?;
@@ -149,6 +155,13 @@ pub(super) fn restore(
             places.data_dir.display()
         )
     })
+}
+
+fn open(file: &Path) -> Result<VerifiedBackup, BackupError> {
+    if file == Path::new("-") {
+        return VerifiedBackup::spool(RawInput, file);
+    }
+    VerifiedBackup::open(file)
 }
 
 /// The settings of the running node, or else of the next start.

@@ -3,6 +3,8 @@
 mod allow;
 mod earlier;
 mod holders;
+mod live;
+mod options;
 mod report;
 mod spread;
 pub(super) mod warnings;
@@ -13,13 +15,19 @@ use opus_apps::{
     Access, Allowed, AppKind, AppRef, COPIES_MAX, Content, ContentKind, PeerName, Release, Rollout,
     Spec,
 };
-use opus_content::{Package, PackageOptions, UploadError, set_release, upload};
+use opus_content::{Package, UploadError, set_release, upload};
 use opus_ipc::{
     client::Client,
     message::{ContentLine, ContentPut},
 };
 
-use self::{allow::AllowedServer, earlier::EarlierState, holders::permit_holders};
+use self::{
+    allow::AllowedServer,
+    earlier::EarlierState,
+    holders::permit_holders,
+    live::LiveContent,
+    options::{GivenOptions, ReleaseArgs},
+};
 pub(super) use self::{holders::permit_store_holders, spread::Spread};
 use super::{
     args::Global,
@@ -33,12 +41,9 @@ use super::{
 
 /// Number of skipped paths that are named.
 const SKIPPED_MAX: usize = 10;
-/// Size of the options that a spec records, bytes. Overflow: dropping the others causes no warning.
-const OPTIONS_BYTES_MAX: usize = 1 << 10;
 
 /// Arguments of `deploy`.
 #[derive(Debug, clap::Args)]
-#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 pub(super) struct DeployArgs {
     /// Folder of a static site, or file of a wasi:http component
     #[arg(required_unless_present = "rollback")]
@@ -53,15 +58,8 @@ pub(super) struct DeployArgs {
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u8).range(..=i64::from(COPIES_MAX)))]
     copies: Option<u8>,
-    /// Answer unknown paths of a site with index.html
-    #[arg(long)]
-    spa: bool,
-    /// Include names that begin with a dot, except .git, .hg, .svn and .env
-    #[arg(long)]
-    dotfiles: bool,
-    /// Set a variable for a component; every node can read it
-    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_variable)]
-    env: Vec<(String, String)>,
+    #[command(flatten)]
+    release: ReleaseArgs,
     /// Admit only clients with a permit, and only hosts that this command names
     #[arg(long)]
     private: bool,
@@ -81,7 +79,7 @@ pub(super) struct DeployArgs {
     #[arg(long, value_name = "URL", value_parser = allow::parse_server)]
     allow: Vec<AllowedServer>,
     /// Return to the previous content
-    #[arg(long, conflicts_with_all = ["path", "spa", "env", "dotfiles"])]
+    #[arg(long, conflicts_with_all = ["path", "ReleaseArgs"])]
     rollback: bool,
 }
 
@@ -95,6 +93,8 @@ struct Deployment<'a> {
     /// The servers of `--allow`, if it is given.
     allow: Option<Vec<String>>,
     store: Option<StoreChange<'a>>,
+    /// The record of the release's options.
+    options: Vec<String>,
 }
 
 pub(super) async fn deploy(
@@ -103,7 +103,8 @@ pub(super) async fn deploy(
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let allow = allow::list_of(&args.allow)?;
-    let package = args.package()?;
+    let given = args.release.read()?;
+    let package = args.package(&given)?;
     let client = connect(global).await?;
     let hosts = super::identify::find_grantees(&client, &args.host).await?;
     let owner = match package {
@@ -115,6 +116,15 @@ pub(super) async fn deploy(
     catch_up(&client, &name.to_string()).await?;
     let mut known = spec_of(&client, &name.to_string()).await;
     let before = EarlierState::read(&client, &name.to_string(), known.clone()).await?;
+    let live = LiveContent::find(&client, &name, known.as_ref()).await;
+    let (package, options) = match package {
+        Some(package) => {
+            let (package, options) = live.update(package, &given)?;
+            check_site(&package)?;
+            (Some(package), options)
+        }
+        None => (None, live.rollback()?),
+    };
     let store = args
         .store_change(&client, &owner, &mut known, &hosts)
         .await?;
@@ -122,10 +132,8 @@ pub(super) async fn deploy(
     if !args.host.is_empty() && !args.private && !is_private && store.is_none() {
         return Err(Failure::usage("--host needs --private or --state"));
     }
-    match &known {
-        _ if args.rollback => {}
-        Some(known) => warnings::of_dropped_options(known, &args.options()),
-        None => warnings::of_namesake(&client, &name).await?,
+    if known.is_none() && !args.rollback {
+        warnings::of_namesake(&client, &name).await?;
     }
 
     if package.is_none() {
@@ -146,6 +154,7 @@ pub(super) async fn deploy(
         hosts,
         allow,
         store,
+        options,
     };
 
     let mut app = deployment.put_in_force(&name, known.as_ref()).await?;
@@ -194,20 +203,6 @@ async fn prepare(
 }
 
 impl DeployArgs {
-    /// The options that an update must repeat.
-    fn options(&self) -> Vec<String> {
-        let flags = [("--spa", self.spa), ("--dotfiles", self.dotfiles)].into_iter();
-        let flags = flags
-            .filter(|&(_, is_set)| is_set)
-            .map(|(flag, _)| flag.to_owned());
-        let variables: BTreeSet<_> = self
-            .env
-            .iter()
-            .map(|(key, _)| format!("--env {key}"))
-            .collect();
-        flags.chain(variables).collect()
-    }
-
     /// Whether the command line speaks of the store, if there is one.
     fn concerns_store(&self) -> bool {
         self.state || self.has_store_options() || !self.host.is_empty()
@@ -250,9 +245,6 @@ impl DeployArgs {
     fn check_kind(&self, kind: ContentKind) -> Result<(), Failure> {
         let calls_out = self.allow.iter().any(|to| *to != AllowedServer::Nowhere);
         let message = match kind {
-            ContentKind::Site if !self.env.is_empty() => {
-                "--env is for components; a site has no variables"
-            }
             ContentKind::Site if self.state => "--state is for components; a site has no store",
             ContentKind::Site if calls_out => "--allow is for components; a site calls no server",
             ContentKind::Site | ContentKind::Wasm => return Ok(()),
@@ -260,43 +252,52 @@ impl DeployArgs {
         Err(Failure::usage(message))
     }
 
-    fn package(&self) -> Result<Option<Package>, Failure> {
+    /// Reads the path with the `given` options alone, which needs no node.
+    fn package(&self, given: &GivenOptions<'_>) -> Result<Option<Package>, Failure> {
         let Some(path) = &self.path else {
             return Ok(None);
         };
-        let options = PackageOptions {
-            is_spa: self.spa,
-            env: self.env.clone(),
-            has_dotfiles: self.dotfiles,
-        };
-        let package = Package::read(path, options).map_err(|it| Failure::failed(it.to_string()))?;
-        let is_site = package.release.kind == ContentKind::Site;
-        let has_index = package.files.iter().any(|it| it.path == "index.html");
+
+        let package = Package::read(path, given.alone());
+        let package = package.map_err(|error| Failure::failed(error.to_string()))?;
         self.check_kind(package.release.kind)?;
-        if self.spa && !has_index {
-            return Err(Failure::usage("--spa needs a folder with index.html"));
-        } else if is_site && !has_index {
-            warn("the folder has no index.html, so the path / answers 404");
-        }
-        for line in package.overridden_lines.iter().take(SKIPPED_MAX) {
-            warn(&format!(
-                "_redirects, line {line}: a file has this path, and wins; to redirect, write 301!"
-            ));
-        }
-        for path in package.skipped.iter().take(SKIPPED_MAX) {
-            note(&format!(
-                "skipped {}: hidden, or not a regular file",
-                path.to_string_lossy().escape_debug()
-            ));
-        }
-        if package.skipped.len() > SKIPPED_MAX {
-            note(&format!(
-                "skipped {} more",
-                package.skipped.len() - SKIPPED_MAX
+        if package.release.kind == ContentKind::Site && !given.alone().env.is_empty() {
+            return Err(Failure::usage(
+                "--env is for components; a site has no variables",
             ));
         }
         Ok(Some(package))
     }
+}
+
+/// Reports the files and rules that have no effect. Errors: `--spa` has no page.
+fn check_site(package: &Package) -> Result<(), Failure> {
+    let has_index = package.files.iter().any(|file| file.path == "index.html");
+    if package.is_spa && !has_index {
+        let failure = Failure::usage("--spa needs a folder with index.html");
+        return Err(failure.help("add that file, or deploy with --no-spa"));
+    } else if package.release.kind == ContentKind::Site && !has_index {
+        warn("the folder has no index.html, so the path / answers 404");
+    }
+
+    for line in package.overridden_lines.iter().take(SKIPPED_MAX) {
+        warn(&format!(
+            "_redirects, line {line}: a file has this path, and wins; to redirect, write 301!"
+        ));
+    }
+    for path in package.skipped.iter().take(SKIPPED_MAX) {
+        note(&format!(
+            "skipped {}: hidden, or not a regular file",
+            path.to_string_lossy().escape_debug()
+        ));
+    }
+    if package.skipped.len() > SKIPPED_MAX {
+        note(&format!(
+            "skipped {} more",
+            package.skipped.len() - SKIPPED_MAX
+        ));
+    }
+    Ok(())
 }
 
 impl Deployment<'_> {
@@ -362,12 +363,7 @@ impl Deployment<'_> {
         let node = PeerName(client.welcome().id);
         let content = set_release(spec, self.spread.release, node, rollout);
         content.copies = self.args.copies.unwrap_or(content.copies);
-        if !self.args.rollback {
-            content.options = self.args.options();
-            while content.options.concat().len() > OPTIONS_BYTES_MAX {
-                content.options.pop();
-            }
-        }
+        content.options.clone_from(&self.options);
         if let Some(allow) = &self.allow {
             content.allow.clone_from(allow);
         }
@@ -439,6 +435,9 @@ impl Deployment<'_> {
                     {
                         let content = set_release(spec, previous, node, Rollout::Pending);
                         content.previous = None;
+                        if let Some(earlier) = self.before.content_with(previous) {
+                            content.options.clone_from(&earlier.options);
+                        }
                         // The earlier origin may have the only copy.
                         if let Some(earlier) = self.before.content_with(previous)
                             && self.args.host.is_empty()
@@ -455,10 +454,4 @@ impl Deployment<'_> {
         }
         Err(failure)
     }
-}
-
-fn parse_variable(text: &str) -> Result<(String, String), &'static str> {
-    let pair = text.split_once('=').filter(|(key, _)| !key.is_empty());
-    pair.map(|(key, value)| (key.to_owned(), value.to_owned()))
-        .ok_or("must have the form KEY=VALUE")
 }

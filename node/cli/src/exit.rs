@@ -3,7 +3,10 @@
 use std::{fmt, io, path::Path, process::ExitCode};
 
 use opus_config::{ConfigError, Origin, identity::IdentityError};
-use opus_daemon::invite::{CodeError, StoreError};
+use opus_daemon::{
+    invite::{CodeError, StoreError},
+    systemd,
+};
 use opus_ipc::{
     Code, Fault,
     client::{CallError, ConnectError},
@@ -150,7 +153,7 @@ impl From<ConnectError> for Failure {
                 if denied {
                     failure.help("run it as the node's user, or join the group opus")
                 } else {
-                    failure.help("opus-node run")
+                    failure.help(start_command())
                 }
             }
             ConnectError::Refused(fault) => fault.into(),
@@ -170,7 +173,7 @@ impl From<CallError> for Failure {
             CallError::Connect(ConnectError::Protocol(
                 cause @ (ReadError::Closed | ReadError::Io(_)),
             )) => {
-                Self::new(Exit::NoNode, format!("the node is gone: {cause}")).help("opus-node run")
+                Self::new(Exit::NoNode, format!("the node is gone: {cause}")).help(start_command())
             }
             CallError::Connect(error) => error.into(),
             CallError::Lost(_) => Self::new(Exit::NoNode, error.to_string()),
@@ -224,6 +227,15 @@ impl From<io::Error> for Failure {
     /// Converts an error from writing standard output.
     fn from(error: io::Error) -> Self {
         Self::failed(format!("cannot write the result: {error}"))
+    }
+}
+
+/// The command that starts this machine's node.
+pub(super) fn start_command() -> &'static str {
+    if systemd::is_installed() {
+        "sudo systemctl start opus-node"
+    } else {
+        "opus-node run"
     }
 }
 

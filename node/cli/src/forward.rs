@@ -243,7 +243,7 @@ async fn watch_node(client: &Client, patience: Duration) -> Result<(), Failure> 
         let answered = retry(patience, || client.call(&NodeStatus {}));
         let Ok(status) = timeout(patience.saturating_add(LAST_ATTEMPT), answered).await else {
             let message = format!("the node did not come back within {patience:?}");
-            return Err(Failure::new(Exit::NoNode, message).help("opus-node run"));
+            return Err(Failure::new(Exit::NoNode, message).help(crate::exit::start_command()));
         };
         status?;
     }

@@ -49,6 +49,7 @@ mod progress;
 mod publish;
 mod resolve;
 mod run;
+mod secret_output;
 mod service;
 mod session;
 mod share;
@@ -64,6 +65,7 @@ mod ticket;
 mod tree;
 mod tune;
 mod usage;
+mod variables;
 mod versions;
 
 use std::{any::TypeId, convert::Infallible, process::ExitCode};

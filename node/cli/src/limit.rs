@@ -25,7 +25,6 @@ use super::{
     connect::{connect, view_of},
     exit::{Exit, Failure},
     output::{Output, columns, note, warn},
-    state::warn_of_ban,
 };
 
 /// Disk space for a large component and its compiled code.
@@ -152,9 +151,6 @@ pub(super) async fn ban(
     let named = app.parse::<AppRef>();
     let named = named.map_err(|why| Failure::usage(format!("{app:?}: {why}")))?;
     let client = connect(global).await?;
-    if is_banned {
-        warn_of_ban(&client, app).await;
-    }
 
     // A full name works even before the node knows the application.
     let app = match named.owner {

@@ -16,7 +16,7 @@ use super::{
     exit::{Exit, Failure},
     identify::{find_node, find_targets, parse_node},
     output::{Output, warn},
-    owner::{OwnedApp, Owner},
+    owner::{OwnedApp, Owner, key_or_default},
     show::revoked_names,
     state::warn_of_revoked_hosts,
 };
@@ -44,7 +44,7 @@ pub(super) fn permit(
     })?;
     let role = args.role.to_ascii_lowercase();
     let until_s = args.until.as_deref().map(parse_until).transpose()?;
-    let owner = Owner::load(&args.key)?;
+    let owner = Owner::load(&key_or_default(args.key.as_deref())?)?;
     let app = owner.app(&args.app)?;
     let (network, serial) = match args.serial {
         Some(serial) => (network(global)?, serial),
@@ -81,7 +81,7 @@ pub(super) async fn revoke(
     args: &RevokeArgs,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
-    let owner = Owner::load(&args.key)?;
+    let owner = Owner::load(&key_or_default(args.key.as_deref())?)?;
     let client = connect(global).await?;
     let nodes = find_targets(&client, &args.node, &[]).await?;
     super::versions::catch_up(&client, &owner.app(&args.app)?.to_string()).await?;

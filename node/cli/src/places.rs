@@ -14,7 +14,7 @@ use opus_config::{
 use opus_daemon::backup::{BackupHeader, NodePlaces};
 use opus_ipc::message::ConfigView;
 
-use super::{exit::Failure, join, network_key, sources::sudo_user_directories};
+use super::{exit::Failure, join, network_key};
 
 /// The system service's data directory, `StateDirectory` in its unit.
 pub(super) const STATE_DIR: &str = "/var/lib/opus";
@@ -65,7 +65,8 @@ pub(super) fn header_of(
         created_s: since_1970().as_secs(),
         places,
         external: files,
-        other_key_dir: sudo_user_directories().and_then(|caller| caller.config_dir()),
+        other_key_dir: opus_keys::default_owner_key()
+            .and_then(|key| Some(key.parent()?.to_owned())),
     })
 }
 

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use opus_config::{
-    LogFormat, Sources, keys,
+    LogFormat, Sources, identity, keys,
     settings::{Settings, catch_hangups},
 };
-use opus_daemon::{RunError, StartedBy, invite::InviteLock};
+use opus_daemon::{RunError, StartedBy, invite::InviteLock, systemd};
 
 use super::{
     args::{Global, RunArgs},
@@ -60,7 +60,35 @@ pub(super) fn prepare(global: &Global, args: &RunArgs) -> Result<Sources, Failur
         Err(_) => Sources::of_process(global.config.clone(), run_flags(args), false),
     };
     adopt_log_format(readable);
-    sources
+
+    let sources = sources?;
+    refuse_rival_of_service(global, &sources)?;
+    Ok(sources)
+}
+
+/// Errors: the machine's node is the system service, and this command would start another one in
+/// its place. A user's earlier node may run, as may any node whose place is chosen.
+fn refuse_rival_of_service(global: &Global, sources: &Sources) -> Result<(), Failure> {
+    let is_service = sources.directories.service_state.is_some();
+    let is_chosen = global.config.is_some() || global.network.is_some();
+    if is_service || is_chosen || !systemd::is_installed() {
+        return Ok(());
+    }
+
+    let (merged, _) = opus_config::load_leniently(&sources.clone().without_pipe());
+    let dir = merged.get(&keys::DATA_DIR);
+    let has_identity = dir.is_some_and(|dir| dir.join(identity::FILE).exists());
+    if merged.layers.value(&keys::DATA_DIR).is_some() || has_identity && !opus_keys::sys::is_root()
+    {
+        return Ok(());
+    }
+
+    let message = "this machine's node is a system service, and this command would start a second \
+                   one with another identity; nothing has changed";
+    Err(Failure::failed(message).help(
+        "sudo systemctl restart opus-node; with join or create, add --service; for a second node, \
+         add --data-dir DIR",
+    ))
 }
 
 /// Gives an error in the command line of `run`, `join` or `create` the format of the node's log.

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use opus_config::{BaseDirectories, Config, JOINED_FILE, SYSTEM_CONFIG_DIR, Sources};
 use opus_daemon::{
-    invite::{Access, Invite},
+    invite::Invite,
     systemd::{self, Scope, Unit, UnitError},
 };
 use opus_ipc::endpoint::SYSTEM_DIR;
@@ -182,18 +182,11 @@ fn install(args: &InstallArgs, output: &mut Output) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// The configuration that the service will have. Warns if it cannot connect with it.
+/// The configuration that the service will have. Errors: it cannot connect with it.
 fn checked_config(scope: Scope, invite: Option<&Invite>) -> Result<Config, Failure> {
     let config = config(directories(scope), invite, &config_dir(scope)?)?;
-    let needs_key = invite.is_some_and(|invite| invite.access == Access::Private);
-    if needs_key
-        && config.net.psk_file.is_none()
-        && invite.is_some_and(|invite| !invite.addresses.is_empty())
-    {
-        super::output::warn(
-            "the network is private, and the code has no key, so the node cannot connect; set \
-             psk_file, or ask for a code from `opus-node invite --with-key`",
-        );
+    if let Some(invite) = invite.filter(|invite| !invite.addresses.is_empty()) {
+        super::join::require_shared_key(invite, config.net.psk_file.is_some())?;
     }
     Ok(config)
 }

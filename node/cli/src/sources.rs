@@ -1,6 +1,6 @@
 //! Turns command-line options into sources of configuration.
 
-use std::{path::PathBuf, process::Command};
+use std::path::PathBuf;
 
 use opus_config::{
     BaseDirectories, Config, MergedConfig, Sources,
@@ -85,18 +85,8 @@ pub(super) fn run_flags(run: &RunArgs) -> Values {
 
 /// The default directories of the user who has called `sudo`.
 pub(super) fn sudo_user_directories() -> Option<BaseDirectories> {
-    let user = std::env::var("SUDO_USER").ok()?;
-    if !opus_keys::sys::is_root() {
-        return None;
-    }
-
-    let entry = Command::new("getent")
-        .args(["passwd", "--", &user])
-        .output()
-        .ok()?
-        .stdout;
-    let home = PathBuf::from(String::from_utf8(entry).ok()?.split(':').nth(5)?);
-    home.is_absolute().then(|| BaseDirectories {
+    let home = opus_keys::sys::SudoCaller::find()?.home;
+    Some(BaseDirectories {
         data_home: Some(home.join(".local/share")),
         config_home: Some(home.join(".config")),
         home: Some(home),

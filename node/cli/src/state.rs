@@ -20,7 +20,7 @@ use self::args::{SecretCommand, StateCommand};
 pub(super) use self::{
     args::{SecretArgs, StateArgs, StoreOptions},
     change::{StoreChange, down_hosts, recover_table},
-    notices::{has_stores, warn_of_ban, warn_of_revoked_hosts, warn_of_update},
+    notices::{check_ban, has_stores, warn_of_revoked_hosts, warn_of_update},
     plan::StoreWishes,
     show::show_table,
 };
@@ -58,6 +58,7 @@ pub(super) fn secret(
 ) -> Result<Exit, Failure> {
     match &args.command {
         SecretCommand::Set(args) => run_to_end(secret::set(global, args, output)),
+        SecretCommand::Import(args) => run_to_end(secret::import(global, args, output)),
         SecretCommand::Delete(args) => blocking(secret::delete(global, args, output)),
         SecretCommand::List(args) => blocking(secret::list(global, args, output)),
     }

@@ -1,6 +1,7 @@
 //! Platform code: signals, files, socket options and the allocator.
 
 pub(crate) mod stdio;
+pub(crate) mod terminal;
 
 pub(crate) use std::os::fd::AsFd;
 use std::{fs, io, net::UdpSocket, path::Path};

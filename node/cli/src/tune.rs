@@ -23,9 +23,10 @@ pub(super) async fn tune(
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let knob_milli = knob(args)?;
-    let owner = Identity::load(&args.key)?;
+    let key = super::owner::key_or_default(args.key.as_deref())?;
+    let owner = Identity::load(&key)?;
     let client = connect(global).await?;
-    let mut spec = current_spec(&client, &args.app, &owner, &args.key).await?;
+    let mut spec = current_spec(&client, &args.app, &owner, &key).await?;
     check_flag(args, spec.kind)?;
     if spec.retired {
         let message = format!("application {} is retired by its owner", spec.name);
@@ -109,7 +110,7 @@ mod tests {
             alpha,
             k,
             auto: alpha.is_none() && k.is_none(),
-            key: "owner.key".into(),
+            key: None,
             dry_run: false,
         }
     }

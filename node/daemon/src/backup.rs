@@ -54,7 +54,7 @@ pub struct BackupHeader {
     pub places: NodePlaces,
     /// Settings and shared keys from other directories. They return to the configuration directory.
     pub external: Vec<PathBuf>,
-    /// The keys' directory of the caller of `sudo`, for those that `places` lacks.
+    /// The directory of the owner's key, which may differ from that in `places` under `sudo`.
     #[serde(skip)]
     pub other_key_dir: Option<PathBuf>,
 }

@@ -1,5 +1,6 @@
 //! The node as a service of systemd: its unit, its notifications, and its memory ceiling.
 
+mod installed;
 mod notify;
 mod unit;
 
@@ -11,6 +12,7 @@ pub use opus_runner::service::{Scope, UNIT};
 use opus_runner::{COMPILER_SLOTS, MEMORY_PER_SLOT};
 
 pub use self::{
+    installed::{DROP_IN, MARK, SYSTEM_UNITS, is_installed},
     notify::Notifier,
     unit::{SYSUSERS, Unit, UnitError},
 };

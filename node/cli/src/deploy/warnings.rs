@@ -32,16 +32,6 @@ pub(crate) async fn of_namesake(client: &Client, app: &AppRef) -> Result<(), Cal
     }
 }
 
-/// Warns of each option of the last deployment that is not among `options`.
-pub(super) fn of_dropped_options(known: &Spec, options: &[String]) {
-    let before = known.content.iter().flat_map(|content| &content.options);
-    for option in before.filter(|option| !known.retired && !options.contains(option)) {
-        warn(&format!(
-            "this update drops {option}, which the last one had; repeat it to keep it"
-        ));
-    }
-}
-
 /// Warns if `--copies` differs from the number that the hosts of a store give.
 pub(super) fn of_ignored_copies(spec: &Spec, wanted: Option<u8>) {
     let copies = spec.content.as_ref().map(|content| content.copies);

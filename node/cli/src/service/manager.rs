@@ -7,21 +7,12 @@ use std::{
 };
 
 use opus_config::BaseDirectories;
-use opus_daemon::systemd::{SYSUSERS, Scope, UNIT, Unit, is_booted};
+use opus_daemon::systemd::{DROP_IN, MARK, SYSTEM_UNITS, SYSUSERS, Scope, UNIT, Unit, is_booted};
 
 use crate::exit::{Exit, Failure};
 
-/// Directory of the administrator's units.
-const SYSTEM_UNITS: &str = "/etc/systemd/system";
-
 /// Directory of the package's unit.
 const PACKAGED_UNITS: &str = "/lib/systemd/system";
-
-/// The drop-in that adjusts the package's unit.
-const DROP_IN: &str = "opus-node.service.d/memory.conf";
-
-/// Part of the first line of every unit that this program writes.
-const MARK: &str = "`opus-node service install`";
 
 /// One instance of systemd.
 #[derive(Debug)]

@@ -40,7 +40,7 @@ pub(super) enum StateCommand {
     List(ListArgs),
     /// Show a store's size and hosts
     Show(StoreAccessArgs),
-    /// Write all keys and secrets to standard output, for state restore
+    /// Save all keys and secrets, for state restore
     Export(ExportArgs),
     /// Replace a store with an export
     Restore(ImportArgs),
@@ -57,6 +57,8 @@ pub(crate) struct SecretArgs {
 pub(super) enum SecretCommand {
     /// Set a secret from standard input. The component gets it as a variable
     Set(NamedSecretArgs),
+    /// Set a secret for each variable of an .env file. Other secrets stay
+    Import(SecretFileArgs),
     /// Remove a secret
     Delete(NamedSecretArgs),
     /// List the names of the secrets
@@ -185,6 +187,9 @@ pub(super) struct AddArgs {
 pub(super) struct ExportArgs {
     #[command(flatten)]
     pub(super) store: StoreOwnerArgs,
+    /// The file to write, which only you can read; - is standard output
+    #[arg(long, value_name = "FILE", default_value = "-")]
+    pub(super) out: PathBuf,
     /// Ask this host alone, which needs no majority, but may lack the last writes
     #[arg(long, value_name = "PEER")]
     pub(super) from: Option<String>,
@@ -216,6 +221,15 @@ pub(super) struct NamedSecretArgs {
     /// Name of the variable
     #[arg(value_name = "NAME")]
     pub(super) variable: String,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct SecretFileArgs {
+    #[command(flatten)]
+    pub(super) store: StoreOwnerArgs,
+    /// A file with lines of the form NAME=VALUE; - reads standard input
+    #[arg(default_value = "-")]
+    pub(super) file: PathBuf,
 }
 
 fn parse_staleness(text: &str) -> Result<Staleness, &'static str> {

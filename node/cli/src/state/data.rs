@@ -10,12 +10,13 @@ use serde_json::json;
 use super::{
     args::{AddArgs, GetArgs, ListArgs, PutArgs, WriteArgs},
     handle::StoreHandle,
-    input::{RawOutput, read_value},
+    input::read_value,
 };
 use crate::{
     args::Global,
     exit::{Exit, Failure},
     output::Output,
+    sys::stdio::RawOutput,
 };
 
 /// Prints the exact bytes, except on a terminal.

@@ -1,28 +1,33 @@
 //! `state export`: writes one revision of a store, page by page.
 
-use std::io::{self, BufWriter, IsTerminal};
+use std::io::BufWriter;
 
 use opus_apps::PeerName;
 use opus_config::wall_clock::since_1970;
+use opus_content::SecretKind;
 use opus_daemon::backup::export::{ExportHeader, ExportWriter};
 use opus_ipc::message::state::{StateExport, StatePage};
 
-use super::{args::ExportArgs, handle::StoreHandle, input::RawOutput};
+use super::{args::ExportArgs, handle::StoreHandle};
 use crate::{
     args::Global,
     exit::{Exit, Failure},
     identify::find_node,
     output::note,
-    sys::stdio,
+    secret_output::SecretOutput,
 };
 
 /// The checksum comes last, so the output of a failed export never verifies.
 pub(super) async fn export(global: &Global, args: &ExportArgs) -> Result<Exit, Failure> {
-    if io::stdout().is_terminal() {
-        let message = "an export is binary and has the secrets, so it is not for a terminal";
-        let help = format!("opus-node state export {} > FILE", args.store.app);
-        return Err(Failure::usage(message).help(help));
-    }
+    let mut to = SecretOutput::open(&args.out, SecretKind::Export).map_err(|mut failure| {
+        if failure.exit == Exit::Usage {
+            failure.help = Some(format!(
+                "opus-node state export {} --out FILE",
+                args.store.app
+            ));
+        }
+        failure
+    })?;
 
     let store = StoreHandle::own(global, &args.store).await?;
     let mut params = StateExport::default();
@@ -40,7 +45,7 @@ pub(super) async fn export(global: &Global, args: &ExportArgs) -> Result<Exit, F
         bytes_max: page.bytes_max,
         created_s: since_1970().as_secs(),
     };
-    let mut writer = ExportWriter::new(BufWriter::new(RawOutput), &header)?;
+    let mut writer = ExportWriter::new(BufWriter::new(&mut to), &header)?;
     loop {
         for entry in &page.entries {
             writer.add(entry)?;
@@ -57,12 +62,8 @@ pub(super) async fn export(global: &Global, args: &ExportArgs) -> Result<Exit, F
         }
     }
     let totals = writer.finish()?;
+    to.finish()?;
 
-    // Some file systems report a full disk only here.
-    let written = stdio::duplicate(io::stdout())?;
-    if written.metadata()?.is_file() {
-        written.sync_all()?;
-    }
     note(&format!(
         "exported revision {} of generation {}: {totals}; the export is not encrypted",
         header.rev, header.generation

@@ -6,29 +6,37 @@ use opus_apps::Spec;
 use opus_daemon::backup::STORES_DIR;
 use opus_ipc::client::Client;
 
-use crate::{connect::spec_of, output::warn};
+use crate::{connect::spec_of, exit::Failure, output::warn};
 
 /// Whether the node in `data_dir` has a copy of any store.
 pub(crate) fn has_stores(data_dir: &Path) -> bool {
     fs::read_dir(data_dir.join(STORES_DIR)).is_ok_and(|mut files| files.next().is_some())
 }
 
-/// Warns if a ban of `app` deletes a store. The ban itself reports errors.
-pub(crate) async fn warn_of_ban(client: &Client, app: &str) {
-    let Some(table) = spec_of(client, app).await.and_then(|spec| spec.state) else {
-        return;
+/// Warns if a ban of `app` deletes a copy of its store. The ban itself reports a bad name.
+///
+/// Errors: no other host has a copy, and the loss is not confirmed.
+pub(crate) async fn check_ban(
+    client: &Client,
+    app: &str,
+    is_confirmed: bool,
+) -> Result<(), Failure> {
+    let table = spec_of(client, app).await.and_then(|spec| spec.state);
+    let Some(table) = table.filter(|table| table.has_member(client.welcome().id)) else {
+        return Ok(());
     };
 
-    if table.has_member(client.welcome().id) {
-        let effect = if table.members().count() == 1 {
-            "no other host has one, so the data is lost"
-        } else {
-            "its owner should move it to another host"
-        };
+    let deletion = format!("the ban deletes this node's copy of the store of {app}");
+    if table.members().count() > 1 {
         warn(&format!(
-            "the ban deletes this node's copy of the store of {app}; {effect}"
+            "{deletion}; its owner should move it to another host"
         ));
+    } else if !is_confirmed {
+        let failure = Failure::failed(format!("{deletion}, and no other host has one"));
+        let help = "let its owner move or export the store, or add --yes to delete the data";
+        return Err(failure.unchanged().help(help));
     }
+    Ok(())
 }
 
 /// Warns of each host of the store that `spec` revokes.

@@ -24,7 +24,6 @@ use super::{
     change::{StoreChange, draw_group, glance, table_of, view_without_table},
     create::{conclude, describe_next, known_service, put_in_force},
     handle::load_owner,
-    input::RawInput,
     plan::{PlanKind, StorePlan, StoreWishes},
     show::has_size,
 };
@@ -35,6 +34,7 @@ use crate::{
     identify::find_grantees,
     output::{Output, note},
     owner::OwnedApp,
+    sys::stdio::RawInput,
     versions::catch_up,
 };
 

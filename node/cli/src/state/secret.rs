@@ -1,19 +1,24 @@
-//! `secret set`, `delete` and `list`. No command prints a secret's value.
+//! `secret set`, `import`, `delete` and `list`. No command prints a secret's value.
+
+use std::path::Path;
 
 use bytes::Bytes;
-use opus_ipc::message::state::{KEY_BYTES_MAX, StateSetSecret, StateShow};
+use opus_ipc::message::state::{
+    CALL_BYTES_MAX, CALL_KEYS_MAX, KEY_BYTES_MAX, StateSetSecret, StateShow, VALUE_BYTES_MAX,
+};
 use opus_text::terminal;
 use serde_json::json;
 
 use super::{
-    args::{NamedSecretArgs, StoreOwnerArgs},
+    args::{NamedSecretArgs, SecretFileArgs, StoreOwnerArgs},
     handle::StoreHandle,
-    input::read_input,
+    input::{Echo, read_input},
 };
 use crate::{
     args::Global,
     exit::{Exit, Failure},
     output::{Output, warn},
+    variables::{self, Variables},
 };
 
 pub(super) async fn set(
@@ -23,10 +28,39 @@ pub(super) async fn set(
 ) -> Result<Exit, Failure> {
     check_name(&args.variable)?;
     let store = StoreHandle::own(global, &args.store).await?;
-    let value = accept_secret(&read_input("the secret")?)?;
+    let value = accept_secret(&read_input("the secret", Echo::Hidden)?)?;
 
     write(&store, &args.variable, Some(value)).await?;
     conclude(&store, &args.variable, "set", output)
+}
+
+/// Checks the whole file before the first write.
+pub(super) async fn import(
+    global: &Global,
+    args: &SecretFileArgs,
+    output: &mut Output,
+) -> Result<Exit, Failure> {
+    let store = StoreHandle::own(global, &args.store).await?;
+    let secrets = if args.file == Path::new("-") {
+        variables::parse_file(&read_input("the variables", Echo::Hidden)?, &args.file)?
+    } else {
+        variables::read_file(&args.file)?
+    };
+    check_room(&secrets, &names(&store).await?).map_err(Failure::unchanged)?;
+
+    for (done, (name, value)) in secrets.iter().enumerate() {
+        let written = write(&store, name, Some(value.clone().into())).await;
+        written.map_err(|mut failure| {
+            let all = secrets.len();
+            failure.message = format!("{name}: {}; {done} of {all} are set", failure.message);
+            failure
+        })?;
+    }
+
+    let names: Vec<_> = secrets.keys().collect();
+    output.done(&json!({"app": store.app, "secrets": names}), |to| {
+        (names.iter()).try_for_each(|name| writeln!(to, "the secret {name} is set"))
+    })
 }
 
 pub(super) async fn delete(
@@ -102,22 +136,43 @@ fn check_name(name: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Drops the line break that `echo` and editors add to a single line. Longer texts stay exact.
+/// `present`: the names of the store's secrets.
+fn check_room(secrets: &Variables, present: &[String]) -> Result<(), Failure> {
+    if secrets.is_empty() {
+        return Err(Failure::failed("the file has no variables"));
+    }
+    secrets.keys().try_for_each(|name| check_name(name))?;
+
+    let others = present.iter().filter(|name| !secrets.contains_key(*name));
+    let sizes = secrets.iter().map(|(name, value)| name.len() + value.len());
+    if secrets.len() + others.count() > CALL_KEYS_MAX
+        || sizes.sum::<usize>() > CALL_BYTES_MAX
+        || secrets.values().any(|value| value.len() > VALUE_BYTES_MAX)
+    {
+        let message = "a store has at most 128 secrets, of 256 KiB each and 512 KiB together";
+        return Err(Failure::failed(message));
+    }
+    Ok(())
+}
+
+/// Drops a byte order mark, and the breaks and blank lines around a single line. Longer texts keep
+/// theirs.
 fn accept_secret(input: &[u8]) -> Result<Bytes, Failure> {
-    let text = str::from_utf8(input).ok();
-    let Some(text) = text.filter(|text| !text.contains('\0')) else {
+    let Ok(text) = opus_text::decode(input) else {
         let message = "a secret becomes a variable, so it must be UTF-8 without zero bytes";
         return Err(Failure::failed(message).help("encode it with base64"));
     };
 
-    let line = text
-        .strip_suffix("\r\n")
-        .or_else(|| text.strip_suffix('\n'));
-    let secret = line.filter(|line| !line.contains('\n')).unwrap_or(text);
-    if secret.is_empty() {
-        let failure = Failure::failed("standard input is empty").unchanged();
-        return Err(failure.help("opus-node secret set APP NAME < FILE"));
-    }
+    let mut lines = text.lines().filter(|line| !line.trim().is_empty());
+    let secret = match (lines.next(), lines.next()) {
+        (Some(line), None) => line,
+        (Some(_), Some(_)) => str::from_utf8(input)
+            .map_or(text.as_str(), |exact| exact.trim_start_matches('\u{feff}')),
+        (None, _) => {
+            let failure = Failure::failed("standard input is empty").unchanged();
+            return Err(failure.help("opus-node secret set APP NAME < FILE"));
+        }
+    };
     Ok(Bytes::copy_from_slice(secret.as_bytes()))
 }
 
@@ -132,9 +187,13 @@ mod tests {
             ("a\r\n", "a"),
             ("a", "a"),
             ("a\nb\n", "a\nb\n"),
+            ("\u{feff}a\r\n", "a"),
+            ("\na\n \n\n", "a"),
+            ("\u{feff}a\r\nb\r\n", "a\r\nb\r\n"),
         ] {
             assert_eq!(accept_secret(input.as_bytes()).unwrap(), secret);
         }
+        assert_eq!(accept_secret(b"\xff\xfea\0\r\0\n\0").unwrap(), "a");
     }
 
     #[test]

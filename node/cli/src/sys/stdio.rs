@@ -8,6 +8,30 @@ use rustix::{
 };
 use socket2::SockRef;
 
+/// Standard input, which blocks even if the parent has made it non-blocking.
+#[derive(Debug)]
+pub(crate) struct RawInput;
+
+impl io::Read for RawInput {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        Ok(read(&io::stdin(), buffer)?)
+    }
+}
+
+/// Standard output, likewise, and without the escapes for terminals.
+#[derive(Debug)]
+pub(crate) struct RawOutput;
+
+impl io::Write for RawOutput {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        Ok(write(&io::stdout(), bytes)?)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// A second handle of `stream`, without its buffer and its lock.
 pub(crate) fn duplicate(stream: impl AsFd) -> io::Result<File> {
     stream.as_fd().try_clone_to_owned().map(File::from)

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use opus_config::state::{self, COMPONENTS_DIR};
+use opus_config::state::COMPONENTS_DIR;
 use walkdir::WalkDir;
 
 use super::{
@@ -34,35 +34,10 @@ pub(super) const EXTERNAL_PREFIX: &str = "external-";
 /// A file is briefly absent while the node replaces it, so a second walk follows the first.
 const WALKS: usize = 2;
 
-/// Writes the node of `header` to `file`, which only its owner can read. An earlier backup there
-/// stays until the new one is complete.
-pub fn pack(header: &BackupHeader, file: &Path) -> Result<BackupSummary, BackupError> {
-    let is_replaceable =
-        |metadata: fs::Metadata| metadata.is_file() && (metadata.len() == 0 || is_backup(file));
-    if !fs::metadata(file).map_or(true, is_replaceable) {
-        let error = io::Error::other("it exists, and is no earlier backup; choose another name");
-        return Err(failed("replace", file)(error));
-    }
-
-    let absolute = std::path::absolute(file).map_err(failed("write", file))?;
-    let dir = absolute.parent().unwrap_or(&absolute);
-    let temporary = tempfile::NamedTempFile::new_in(dir).map_err(failed("write", file))?;
-    let summary = write_archive(header, temporary.as_file(), file)?;
-    temporary
-        .as_file()
-        .sync_all()
-        .map_err(failed("write", file))?;
-    temporary
-        .persist(file)
-        .map_err(|error| failed("write", file)(error.error))?;
-    state::sync_dir(dir).map_err(failed("sync", dir))?;
-    Ok(summary)
-}
-
-/// `file` is for errors.
-fn write_archive(
+/// Writes the node of `header` as a stream. `file` is for errors.
+pub fn pack(
     header: &BackupHeader,
-    to: &File,
+    to: impl Write,
     file: &Path,
 ) -> Result<BackupSummary, BackupError> {
     let mut packer = BackupPacker {

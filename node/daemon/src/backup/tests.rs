@@ -7,6 +7,14 @@ use tempfile::TempDir;
 
 use super::{archive::ArchiveWriter, *};
 
+fn save(header: &BackupHeader, root: &Path) -> BackupSummary {
+    let file = root.join("backup");
+    let staged = opus_keys::StagedFile::create(&file).unwrap();
+    let summary = pack(header, staged.file(), &file).unwrap();
+    staged.persist().unwrap();
+    summary
+}
+
 fn places(root: &Path, user: &str) -> NodePlaces {
     let home = root.join(user);
     NodePlaces {
@@ -56,7 +64,7 @@ fn backed_up() -> (TempDir, BackupHeader) {
         external: vec![psk],
         other_key_dir: None,
     };
-    pack(&header, &root.path().join("backup")).unwrap();
+    save(&header, root.path());
     (root, header)
 }
 
@@ -203,7 +211,7 @@ fn all_settings_apply_after_a_restore() {
     write(&header.places.config_dir.join("opus.toml"), own);
     header.external.push(root.path().join("my.conf"));
     write(&header.external[1], "limits.disk = '123 MB'");
-    pack(&header, &root.path().join("backup")).unwrap();
+    save(&header, root.path());
 
     restore(&root, "new", RestoreMode::Careful).unwrap();
     let new = places(root.path(), "new");
@@ -218,7 +226,7 @@ fn move_keeps_present_settings_and_takes_no_keys() {
     let (root, header) = backed_up();
     write(&header.places.config_dir.join("opus.toml"), "site = 'home'");
     write(&header.places.config_dir.join("second.key"), "secret");
-    pack(&header, &root.path().join("backup")).unwrap();
+    save(&header, root.path());
     let dir = places(root.path(), "service").config_dir;
     write(&dir.join("opus.toml"), "carry = 'own'");
 
@@ -244,19 +252,6 @@ fn backup_takes_missing_keys_from_the_caller_of_sudo() {
     write(&root.path().join("caller/owner.key"), "key");
     header.other_key_dir = Some(root.path().join("caller"));
 
-    let summary = pack(&header, &root.path().join("backup")).unwrap();
+    let summary = save(&header, root.path());
     assert_eq!(summary.keys, KEY_FILES);
-}
-
-#[test]
-fn backup_replaces_only_an_earlier_backup() {
-    let (root, header) = backed_up();
-    assert_eq!(
-        pack(&header, &root.path().join("backup")).unwrap().keys,
-        ["network.key"]
-    );
-
-    let key = header.places.key_dir.join("network.key");
-    pack(&header, &key).unwrap_err();
-    assert_eq!(fs::read_to_string(key).unwrap(), "key");
 }

@@ -48,17 +48,45 @@ pub enum RestoreMode {
     Move,
 }
 
-impl VerifiedBackup {
-    /// Reads the whole file.
-    pub fn open(path: &Path) -> Result<Self, BackupError> {
-        // A pipe could not be read twice.
-        if !fs::metadata(path).map_err(failed("read", path))?.is_file() {
-            return Err(BackupError::Foreign);
-        }
-        let file = File::open(path).map_err(failed("read", path))?;
+/// Copies only what is read, so that an endless input of another kind fills no disk.
+struct CopyingReader<R> {
+    from: R,
+    copy: File,
+}
 
+impl<R: Read> Read for CopyingReader<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.from.read(buffer)?;
+        let copied = self.copy.write_all(&buffer[..count]);
+        copied.map_err(|error| io::Error::other(format!("its temporary copy failed: {error}")))?;
+        Ok(count)
+    }
+}
+
+impl VerifiedBackup {
+    /// Reads the whole file, which may be a pipe.
+    pub fn open(path: &Path) -> Result<Self, BackupError> {
+        let file = opus_text::file::open(path).map_err(failed("read", path))?;
+        if !file.metadata().map_err(failed("read", path))?.is_file() {
+            return Self::spool(file, path);
+        }
+
+        let from = file.try_clone().map_err(failed("read", path))?;
+        Self::verify(from, file, path)
+    }
+
+    /// Copies a pipe, which cannot be read twice, into a file without a name. `path` is for errors.
+    pub fn spool(from: impl Read, path: &Path) -> Result<Self, BackupError> {
+        let unwritten = || failed("write to", &std::env::temp_dir());
+        let file = tempfile::tempfile().map_err(unwritten())?;
+        let copy = file.try_clone().map_err(unwritten())?;
+        Self::verify(CopyingReader { from, copy }, file, path)
+    }
+
+    /// `file` has the same bytes as `from`, once that has ended.
+    fn verify(from: impl Read, file: File, path: &Path) -> Result<Self, BackupError> {
         let mut small = BTreeMap::new();
-        archive::read(BufReader::new(&file), path, |name, content| {
+        archive::read(BufReader::new(from), path, |name, content| {
             if !is_valid_name(name) || small.len() > SETTINGS_MAX {
                 return Err(BackupError::Damaged);
             }

@@ -146,6 +146,29 @@ async fn service_joins_is_refused_and_leaves() {
     assert_has(&server.text("--socket n/s members").await, "left");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
+async fn installed_service_gets_no_rival_by_mistake() {
+    if !Namespaces::ALL.enter().await {
+        return;
+    }
+    prepare_system();
+    let root = Bench::new();
+    run(&root, "create --service", 0).await;
+    let code = root.text("invite").await;
+    run(&root, "drain", 0).await;
+    crate::bench::until("the stop", async || {
+        errors(&root.run("status").await).contains("try: sudo systemctl start")
+    })
+    .await;
+
+    for line in ["run", "create", &format!("join {code}")] {
+        assert_has(&errors(&run(&root, line, 1).await), "systemctl");
+    }
+    assert!(!root.path(".local/share/opus").exists());
+    start(&Bench::new(), "run", TCP).await.stop().await;
+}
+
 const INVALID: &str = "listen = [\"/ip4/127.0.0.1/tcp/4801\"]\nlimits.up = 0\n";
 
 /// Runs the package's script as after an upgrade, with the tested program. Returns its errors.
