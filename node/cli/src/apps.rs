@@ -55,11 +55,13 @@ pub(super) fn app(global: &Global, args: &AppArgs, output: &mut Output) -> Resul
         AppCommand::Grant(args) => grant(global, args, output),
         AppCommand::Permit(args) => permit::permit(global, args, output),
         AppCommand::Revoke(args) => blocking(permit::revoke(global, args, output)),
-        AppCommand::Ban { app, yes } => blocking(async {
-            state::check_ban(&connect(global).await?, app, *yes).await?;
-            limit::ban(global, app, true, output).await
-        }),
-        AppCommand::Unban { app } => blocking(limit::ban(global, app, false, output)),
+        AppCommand::Ban { app, yes } => {
+            let change = limit::BanChange::Add { is_confirmed: *yes };
+            blocking(limit::ban(global, app, change, output))
+        }
+        AppCommand::Unban { app } => {
+            blocking(limit::ban(global, app, limit::BanChange::Remove, output))
+        }
         AppCommand::Why { app } => blocking(market::why(global, app, output)),
         AppCommand::Show { app } => blocking(show(global, app, output)),
     }

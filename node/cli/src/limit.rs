@@ -25,6 +25,7 @@ use super::{
     connect::{connect, view_of},
     exit::{Exit, Failure},
     output::{Output, columns, note, warn},
+    state::check_ban,
 };
 
 /// Disk space for a large component and its compiled code.
@@ -33,6 +34,13 @@ const HOSTING_DISK_BYTES: u64 = 200_000_000;
 /// The wait for the node to try its sandbox: 5 s.
 const PROBE_POLLS: u32 = 100;
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
+
+/// `app ban` or `app unban`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum BanChange {
+    Add { is_confirmed: bool },
+    Remove,
+}
 
 /// Options of `limit`.
 #[derive(Clone, Debug, clap::Args)]
@@ -145,12 +153,16 @@ pub(super) async fn limit(
 pub(super) async fn ban(
     global: &Global,
     app: &str,
-    is_banned: bool,
+    change: BanChange,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let named = app.parse::<AppRef>();
     let named = named.map_err(|why| Failure::usage(format!("{app:?}: {why}")))?;
     let client = connect(global).await?;
+    let is_banned = change != BanChange::Remove;
+    if let BanChange::Add { is_confirmed } = change {
+        check_ban(&client, app, is_confirmed).await?;
+    }
 
     // A full name works even before the node knows the application.
     let app = match named.owner {
