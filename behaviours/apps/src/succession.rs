@@ -34,7 +34,7 @@ impl Spec {
     }
 
     /// Gives the version after `present` its omitted audiences, and all that commands have set:
-    /// revocations, the serial, signed frames and the shared ports.
+    /// revocations, the serial, signed frames, the store and the shared ports.
     pub fn carry_over(&mut self, present: &Self) {
         if let Some(old) = &present.access {
             let new = self.access.get_or_insert(Access::OMITTED);
@@ -58,6 +58,9 @@ impl Spec {
             self.delivery.get_or_insert(default).signed = true;
         }
         self.ports.clone_from(&present.ports);
+        if self.kind == AppKind::Service && self.state.is_none() && !present.retired {
+            self.state.clone_from(&present.state);
+        }
     }
 
     /// The lines of TOML with which `self` would restrict as much as `wanted`; empty if it does.

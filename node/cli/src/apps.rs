@@ -37,7 +37,10 @@ use super::{
 pub(super) fn app(global: &Global, args: &AppArgs, output: &mut Output) -> Result<Exit, Failure> {
     match &args.command {
         AppCommand::Init { file, kind, name } => init(file, *kind, name.as_deref(), output),
-        AppCommand::Sign { file, key, out } => signed_spec::sign(global, file, key, out, output),
+        AppCommand::Sign { file, key, out } => {
+            let key = super::owner::key_or_default(key.as_deref())?;
+            signed_spec::sign(global, file, &key, out, output)
+        }
         AppCommand::Deploy(args) => blocking(signed_spec::deploy(global, args, false, output)),
         AppCommand::Update(args) => blocking(signed_spec::deploy(global, args, true, output)),
         AppCommand::Tune(args) => blocking(tune::tune(global, args, output)),
@@ -52,8 +55,13 @@ pub(super) fn app(global: &Global, args: &AppArgs, output: &mut Output) -> Resul
         AppCommand::Permit(args) => permit::permit(global, args, output),
         AppCommand::Access(args) => blocking(access::access(global, args, output)),
         AppCommand::Revoke(args) => blocking(permit::revoke(global, args, output)),
-        AppCommand::Ban { app } => blocking(limit::ban(global, app, true, output)),
-        AppCommand::Unban { app } => blocking(limit::ban(global, app, false, output)),
+        AppCommand::Ban { app, yes } => {
+            let change = limit::BanChange::Add { is_confirmed: *yes };
+            blocking(limit::ban(global, app, change, output))
+        }
+        AppCommand::Unban { app } => {
+            blocking(limit::ban(global, app, limit::BanChange::Remove, output))
+        }
         AppCommand::Why { app } => blocking(market::why(global, app, output)),
         AppCommand::Show { app } => blocking(show(global, app, output)),
     }

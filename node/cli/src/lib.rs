@@ -53,6 +53,7 @@ mod progress;
 mod publish;
 mod resolve;
 mod run;
+mod secret_output;
 mod service;
 mod session;
 mod share;
@@ -70,6 +71,7 @@ mod ticket;
 mod tree;
 mod tune;
 mod usage;
+mod variables;
 mod versions;
 
 use std::{any::TypeId, convert::Infallible, process::ExitCode};

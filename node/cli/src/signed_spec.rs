@@ -191,7 +191,7 @@ async fn complete(
         Some(present) if present.version > spec.version => {}
         Some(present) => {
             spec.carry_over(present);
-            state::warn_of_update(present, &spec);
+            state::warn_of_update(present, if has_key { &spec } else { &new.spec });
         }
         // `app sign` has completed version 1.
         None if spec.version > 1 => spec.add_first_defaults(true),
