@@ -21,6 +21,8 @@ pub struct Access {
     pub connect: Audience,
     /// Permits with a lower serial are revoked.
     pub serial: u64,
+    /// Whether the audience of senders or replicas is a default, which the owner has not written.
+    pub has_default: bool,
 }
 
 /// A role that a permit grants.
@@ -42,6 +44,7 @@ impl Access {
         receive: Audience::ANY,
         connect: Audience::OMITTED,
         serial: 1,
+        has_default: false,
     };
 
     /// An empty table, which admits the same nodes as none.
@@ -51,6 +54,7 @@ impl Access {
         receive: Audience::OMITTED,
         connect: Audience::OMITTED,
         serial: 1,
+        has_default: false,
     };
 
     /// Returns the audience of `role`.

@@ -25,7 +25,8 @@ impl Spec {
             return self.write_out_access();
         }
 
-        *self.access.get_or_insert(Access::OMITTED).of_mut(role) = Audience::OWNER;
+        let access = self.access.get_or_insert(Access::OMITTED);
+        (*access.of_mut(role), access.has_default) = (Audience::OWNER, true);
         if role == PermitRole::Send && may_sign {
             let default = Delivery::default_for(self.class());
             self.delivery.get_or_insert(default).signed = true;
@@ -33,11 +34,30 @@ impl Spec {
         self.write_out_access();
     }
 
+    /// Returns whether this is `present` with the defaults of a first version, and so comes from the
+    /// same file. Scripts sign and deploy theirs at each start.
+    pub fn repeats(&self, present: &Self) -> bool {
+        let mut completed = present.clone();
+        let senders = completed
+            .access
+            .get_or_insert(Access::OMITTED)
+            .of_mut(present.sending_role());
+        if *senders == Audience::ANY {
+            *senders = Audience::OMITTED;
+        }
+
+        completed.add_default_delivery();
+        completed.add_first_defaults(self.is_signed());
+        self.access().has_default && completed == *self && present != self
+    }
+
     /// Gives the version after `present` its omitted audiences, and all that commands have set:
     /// revocations, the serial, signed frames, the store and the shared ports.
     pub fn carry_over(&mut self, present: &Self) {
         if let Some(old) = &present.access {
+            let is_omitted = self.audience(self.sending_role()).circle == Circle::Omitted;
             let new = self.access.get_or_insert(Access::OMITTED);
+            new.has_default |= old.has_default && is_omitted;
             for ((key, old), new) in old.keys().into_iter().zip(new.audiences_mut()) {
                 let applies = key != "connect" || self.kind == AppKind::Service;
                 if new.circle == Circle::Omitted && applies {
@@ -169,6 +189,18 @@ mod tests {
         let mut edited = spec("multicast", &format!("[access]\nsend='editors'{lines}"));
         edited.write_out_access();
         assert_eq!(edited, next);
+    }
+
+    #[test]
+    fn same_file_repeats_a_version_without_defaults() {
+        let present = spec("service", "");
+        let mut again = present.clone();
+        again.add_first_defaults(true);
+        assert!(again.repeats(&present));
+
+        let mut edited = spec("service", "[access]\nserve='owner'");
+        edited.add_first_defaults(true);
+        assert!(!edited.repeats(&present));
     }
 
     #[test]

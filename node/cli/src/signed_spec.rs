@@ -9,7 +9,7 @@ use opus_apps::{App, AppKind, AppRef, Audience, PermitRole, SignedApp, Spec, Spe
 use opus_config::identity::Identity;
 use opus_ipc::{
     client::Client,
-    message::{AppDeploy, AppPermit, AppUpdate},
+    message::{AppDeploy, AppPermit, AppUpdate, Deployed, Quote},
 };
 use opus_text::file::{DOCUMENT_BYTES_MAX, read, read_document};
 use serde_json::json;
@@ -89,14 +89,23 @@ pub(super) async fn deploy(
     let (mut signed, mut with_key) = (file.encode(), None);
     // The node explains what is wrong with any other.
     if let Ok(new) = file.verify(&client.welcome().network) {
-        let owner = find_owner(args, &new)?;
-        let spec = complete(&client, args, &new, owner.is_some()).await?;
+        let (owner, app) = (find_owner(args, &new)?, new.app.to_string());
+        try_to_catch_up(&client, &app).await;
+        let present = spec_of(&client, &app).await;
+        if present
+            .as_ref()
+            .is_some_and(|present| new.spec.repeats(present))
+        {
+            components::upload_program(&client, args, &signed).await?;
+            return report_repeated(&new, output);
+        }
+
+        let spec = complete(&client, args, &new, present, owner.is_some()).await?;
         if let Some(owner) = &owner
             && spec != new.spec
         {
             signed = owner.sign_spec(&client, &spec)?;
         }
-        let app = new.app.to_string();
         with_key = owner.map(|owner| (owner, OwnedApp { app, spec }));
     }
 
@@ -123,6 +132,28 @@ pub(super) async fn deploy(
         store_permit(&client, &owner, &app).await?;
     }
     deployed(&client, &signed, &reply, args.dry_run, output).await
+}
+
+/// An existing spec keeps its meaning, even though its file now gets other defaults.
+fn report_repeated(new: &App, output: &mut Output) -> Result<Exit, Failure> {
+    let (app, version, role) = (&new.app, new.spec.version, new.spec.sending_role());
+    let why =
+        format!("it is unchanged, so any member may {role}; `opus-node app access` changes that");
+    let quote = Quote {
+        admitted: true,
+        slots: 0.0,
+        price: 0.0,
+        served: 1.0,
+        why: Some(why.clone()),
+    };
+    let reply = Deployed {
+        app: app.to_string(),
+        version,
+        quote,
+    };
+    output.done(&reply, |to| {
+        writeln!(to, "{app}  version {version} is in force\n  {why}")
+    })
 }
 
 /// Replaces the names of machines by their ids, and checks those of groups.
@@ -176,11 +207,10 @@ async fn complete(
     client: &Client,
     args: &SignedArgs,
     new: &App,
+    present: Option<Spec>,
     has_key: bool,
 ) -> Result<Spec, Failure> {
     let name = new.app.to_string();
-    try_to_catch_up(client, &name).await;
-    let present = spec_of(client, &name).await;
     if !args.separate && present.as_ref().is_none_or(|present| present.retired) {
         check_name(client, &new.app).await?;
     }

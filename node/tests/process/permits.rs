@@ -225,7 +225,10 @@ async fn tables_survive_tuning_and_updates() {
     assert_eq!(spec["access"]["send"], "owner");
     assert_eq!(spec["delivery"]["patience_ms"], 2_000);
     network.sign("multicast", 3, "").await;
-    assert_eq!(network.exit_code(0, "app update news.app").await, 1);
+    assert_eq!(network.exit_code(0, "app update news.app").await, 0);
+    let spec = &bench.json("--socket 0/s app show news").await["spec"];
+    assert_eq!(spec["version"], 3);
+    assert_eq!(spec["access"]["send"], "owner");
 }
 
 async fn stranger_reaches_no_other_node(kind: &str) {

@@ -32,10 +32,10 @@ async fn printed_command_carries_many_clients_and_half_closes() {
     let (app, rest) = first.split_once(": ").unwrap();
     assert!(app.starts_with(&format!("port-{port}.")), "{app}");
     assert_eq!(rest, format!("port {port} is served from 127.0.0.1:{port}"));
+    assert!(share.line().await.contains("anyone (every node"));
     let hint = share.line().await;
     let (_, command) = hint.split_once("opus-node forward ").unwrap();
     assert_eq!(command, format!("{app} {port}"));
-    assert!(share.line().await.contains("every node of the network"));
 
     // The server has this port at 127.0.0.1.
     let (forward, at) = start_forward(&bench, "b", &format!("{command} --listen 127.0.0.2")).await;

@@ -140,7 +140,7 @@ pub fn run(args: &DemoArgs) -> anyhow::Result<()> {
 
     opus_lab::run_paused(async {
         let network = DemoNetwork::set(args.nodes.into(), args.seed)?;
-        run_on(network, args).await
+        Box::pin(run_on(network, args)).await
     })
 }
 

@@ -72,7 +72,7 @@ async fn failure(network: DemoNetwork) -> String {
         interval_ms: 100,
         report: network.dir.path().join("demo.html"),
     };
-    format!("{:#}", run_on(network, &args).await.unwrap_err())
+    format!("{:#}", Box::pin(run_on(network, &args)).await.unwrap_err())
 }
 
 /// Waits until the demo has killed a node.

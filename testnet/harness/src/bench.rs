@@ -18,6 +18,9 @@ pub const QUIC: &str = "/ip4/127.0.0.1/udp/0/quic-v1";
 /// The end of a spec for a complete application.
 pub const COMPLETE: &str = "[sla]\nreliability = 1.0\n";
 
+/// The end of a spec in which every node may send or serve.
+const OPEN: &str = "\n[access]\nsend = \"any\"\nserve = \"any\"\n";
+
 /// A temporary directory, in which programs run with a clean environment.
 ///
 /// The node `NAME` has the socket `NAME/s` and the data directory `NAME/d`.
@@ -124,9 +127,10 @@ impl Bench {
     }
 
     /// Deploys version 1 of an application at `node`, and returns its full name. `rest` is the end
-    /// of its spec.
+    /// of its spec. Unless that has `[access]`, every node may send or serve.
     pub async fn deploy(&self, node: &str, name: &str, kind: &str, rest: &str) -> String {
-        let spec = format!("name = \"{name}\"\nkind = \"{kind}\"\nversion = 1\n{rest}");
+        let access = if rest.contains("access") { "" } else { OPEN };
+        let spec = format!("name = \"{name}\"\nkind = \"{kind}\"\nversion = 1\n{rest}{access}");
         self.sign(name, &spec).await;
         let deployed = self
             .json(&format!("--socket {node}/s app deploy {name}.app"))

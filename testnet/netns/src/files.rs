@@ -59,7 +59,16 @@ impl Bed {
         let dir = directory(host);
         self.opus(host, "id new --out owner.key").await?;
         for (name, spec) in specs {
-            fs::write(dir.join("spec"), format!("name = \"{name}\"\n{spec}"))?;
+            // The cases send and serve at any host.
+            let access = if spec.contains("access") {
+                ""
+            } else {
+                "\n[access]\nsend = \"any\"\nserve = \"any\"\n"
+            };
+            fs::write(
+                dir.join("spec"),
+                format!("name = \"{name}\"\n{spec}{access}"),
+            )?;
             self.opus(host, "app sign spec --key owner.key --out signed")
                 .await?;
             self.opus(host, "app deploy signed --socket socket").await?;

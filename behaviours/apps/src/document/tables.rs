@@ -41,6 +41,8 @@ pub(super) struct AccessTable {
     serial: Option<u64>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     revoked: Vec<PeerName>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_default: bool,
 }
 
 impl DeliveryTable {
@@ -89,6 +91,7 @@ impl AccessTable {
             receive: parse_audience("access.receive", self.receive.as_deref())?,
             connect: parse_audience("access.connect", self.connect.as_deref())?,
             serial: self.serial.unwrap_or(Access::default().serial),
+            has_default: self.has_default,
         })
     }
 
@@ -116,6 +119,7 @@ impl AccessTable {
             receive,
             connect,
             serial: Some(access.serial),
+            has_default: access.has_default,
             revoked: revoked.into_iter().map(PeerName).collect(),
         }
     }

@@ -517,10 +517,15 @@ impl Site {
 /// Derives the tag key of an overlay from the root's secret, so that it survives a restart.
 ///
 /// Many senders can have rival roots, whose members would take each other's frames for forgeries.
-/// Without `[access]` any node may request the key, so all roots then derive the same one.
+/// With wide audiences any member may request the key, so all roots then derive the same one.
 fn tag_key(ctx: &Ctx, overlay: OverlayId) -> [u8; 32] {
     let spec = ctx.directory.spec(overlay);
-    let is_open_group = spec.is_some_and(|it| it.has_many_senders() && it.access.is_none());
+    let is_open_group = spec.is_some_and(|spec| {
+        spec.has_many_senders()
+            && !spec.requires(spec.sending_role())
+            && !spec.users().is_narrow()
+            && spec.revoked.is_empty()
+    });
     let secret = if is_open_group {
         &[0; 32]
     } else {

@@ -84,7 +84,8 @@ export class Lab {
   /** Deploys a new application, waits until both nodes know it, and returns its short name. */
   async deploy(kind, tables = "") {
     const name = `app${this.#apps++}`;
-    const spec = `name = "${name}"\nkind = "${kind}"\nversion = 1\n${tables}`;
+    const access = tables.includes("access") ? "" : '\n[access]\nsend = "any"\nserve = "any"\n';
+    const spec = `name = "${name}"\nkind = "${kind}"\nversion = 1\n${tables}${access}`;
     fs.writeFileSync(`${this.#dir}/${name}.toml`, spec);
     await this.run(`app sign ${name}.toml --key owner.key --out ${name}.app`);
     const { app } = JSON.parse(await this.run(`--socket a.sock app deploy ${name}.app --json`));

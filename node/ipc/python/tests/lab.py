@@ -107,6 +107,8 @@ class Lab:
         name = f"app{next(self._names)}"
         with open(f"{self._dir.name}/{name}.toml", "w") as spec:
             spec.write(f'name = "{name}"\nkind = "{kind}"\nversion = 1\n{tables}')
+            if "access" not in tables:
+                spec.write('\n[access]\nsend = "any"\nserve = "any"\n')
         self.run(f"app sign {name}.toml --key owner.key --out {name}.app")
         full = json.loads(self.run(f"--socket a.sock app deploy {name}.app --json"))["app"]
         eventually(lambda: self.call("b", "app.show", app=full))

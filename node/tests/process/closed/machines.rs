@@ -43,8 +43,19 @@ async fn names_select_machines_at_every_member() {
     )
     .await;
 
+    // The first machine has the host name as its name, and a machine without a label only states it.
+    let home = Bench::new();
+    let unnamed = admit(&server, &home, "").await;
     let list = laptop.json("--socket n/s members").await;
-    let host = list["members"][2]["host"].as_str().unwrap();
+    let mut members = list["members"].as_array().unwrap().iter();
+    let host = members.find(|member| member["peer"] == server_id).unwrap()["name"]
+        .as_str()
+        .unwrap();
+    server
+        .text(&format!("--socket n/s members rename {host} server-1"))
+        .await;
+    lists(&laptop, &server_id, "name", json!("server-1")).await;
+    lists(&laptop, &unnamed.id().await, "host", json!(host)).await;
     assert_has(
         &laptop.text("--socket n/s members").await,
         &format!("{host} (unconfirmed)"),

@@ -233,9 +233,11 @@ async fn signed_frames_arrive_and_the_setting_cannot_change() {
 
     let unsigned = "name = 'feed'\nkind = 'multicast'\nversion = 2\n[access]\n[delivery]";
     bench.sign("feed", unsigned).await;
-    bench
-        .fails("--socket a/s app update feed.app", 1, "cannot change")
-        .await;
+    bench.json("--socket a/s app update feed.app").await;
+    assert_eq!(
+        bench.json("--socket a/s overlays feed").await["line"]["signed"],
+        true
+    );
     bench
         .json("--socket a/s app retire feed --key owner.key")
         .await;

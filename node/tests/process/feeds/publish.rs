@@ -131,9 +131,9 @@ async fn several_publishers_share_a_group() {
 #[tokio::test(flavor = "multi_thread")]
 async fn key_or_permit_admits_a_publisher() {
     let bench = Bench::new();
-    let a = bench.local("a", "").await;
+    let [a, _deploying] = bench.nodes(["a", "b"], "").await;
     bench
-        .deploy("a", "feed", "multicast", "[access]\nsend = \"owner\"\n")
+        .deploy("b", "feed", "multicast", "[access]\nsend = \"owner\"\n")
         .await;
     let exit = async |flags: &str| {
         let line = format!("--socket a/s publish feed {flags}");

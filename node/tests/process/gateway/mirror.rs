@@ -173,7 +173,7 @@ async fn hashed_files_outlast_one_update_and_pages_none() {
     }
     site.bench.text(&format!("{DEPLOY} --spa")).await;
     site.add("").await;
-    site.bench.fails(DEPLOY, 0, "drops --spa").await;
+    site.bench.text(&format!("{DEPLOY} --no-spa")).await;
 
     for file in &files {
         fs::remove_file(site.bench.path(file)).unwrap();

@@ -65,15 +65,18 @@ async fn dropped_table_returns_but_a_retired_store_does_not() {
     own(&bench, "state set api k one").await;
     let founded = table(&bench).await;
 
-    let spec = "name = \"api\"\nkind = \"service\"\nversion = 9\n[access]\n";
+    let spec = "name = \"api\"\nkind = \"service\"\nversion = 9\n[access]\nserve = \"owner\"\n";
     bench.replace("api.toml", spec);
     own(
         &bench,
         "app sign api.toml --key .config/opus/owner.key --out api.app",
     )
     .await;
-    let updated = bench.run(&format!("{AT_OWNER} app update api.app")).await;
-    assert_has(&errors(&updated), "lacks [state]");
+    own(&bench, "app update api.app").await;
+    assert_eq!(table(&bench).await, founded);
+    bench.replace("api.toml", &spec.replace('9', "10"));
+    own(&bench, "app sign api.toml --out api.app").await;
+    update_as_program(&bench).await;
     assert!(table(&bench).await.is_null());
 
     own(&bench, "state create api").await;
@@ -122,7 +125,7 @@ async fn node_that_never_saw_the_table_founds_no_second_store() {
     bench.replace("api.toml", spec);
     let sign = "app sign api.toml --key .config/opus/owner.key --out api.app";
     own(&bench, sign).await;
-    own(&bench, "app update api.app").await;
+    update_as_program(&bench).await;
 
     let _late = bench.join("b", &owner, "").await;
     until("the spec", async || {
@@ -135,4 +138,16 @@ async fn node_that_never_saw_the_table_founds_no_second_store() {
     bench.fails(&line, 1, "knows a store of this name").await;
 
     assert_eq!(own(&bench, "state get api k").await, "one");
+}
+
+/// Deploys `api.app` as it is. The command would put the store's table back.
+async fn update_as_program(bench: &Bench) {
+    let update = opus_ipc::message::AppUpdate {
+        signed: std::fs::read(bench.path("api.app")).unwrap(),
+        dry_run: None,
+    };
+    let socket = AT_OWNER.trim_start_matches("--socket ");
+    crate::bench::ask(&bench.path(socket), &update)
+        .await
+        .unwrap();
 }

@@ -13,7 +13,7 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use opus_core::{Deadline, Input, Lane, Machine, Malformed, NodeId, Output, Time, codec};
+use opus_core::{Deadline, Input, Lane, Malformed, NodeId, Output, Time, codec};
 use opus_stack::{MachineCommand, Message, Node, NodeEvent};
 use opus_tunnel::Carrier;
 
@@ -256,16 +256,13 @@ impl Host for WholeNode {
             store.handle_timeout(now);
         }
         if let Some(gate) = &mut self.gate {
-            gate.roster.handle_timeout(now);
+            gate.handle_timeout(now);
         }
     }
 
     fn poll_timeout(&self) -> Option<Deadline> {
         let store = self.store.as_ref().and_then(MemoryStore::poll_timeout);
-        let roster = self
-            .gate
-            .as_ref()
-            .and_then(|gate| gate.roster.poll_timeout());
+        let roster = self.gate.as_ref().and_then(Gate::poll_timeout);
         let all = [self.stack.poll_timeout(), store, roster];
         all.into_iter().flatten().min_by_key(|deadline| deadline.at)
     }

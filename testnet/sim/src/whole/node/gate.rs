@@ -9,7 +9,7 @@ use std::{
 };
 
 use opus_apps::{AppRef, RosterView, owner_of};
-use opus_core::{Input, Limits, Machine, NodeId, Output, Seed, Time};
+use opus_core::{Deadline, Input, Limits, Machine, NodeId, Output, Seed, Time};
 use opus_member::{
     Admission, Hello, HelloReply, Invitation, NetworkKey, RosterCommand, RosterGossip,
     RosterMessage, SharedAdmission, Statement, Ticket,
@@ -48,7 +48,7 @@ pub(crate) struct NetworkKeys {
 #[derive(Debug)]
 pub(crate) struct Gate {
     admission: Arc<GateAdmission>,
-    pub(super) roster: RosterGossip,
+    roster: RosterGossip,
     /// The revision of the roster that the site has.
     revision: Option<(u64, u64)>,
     keys: Arc<NetworkKeys>,
@@ -203,6 +203,14 @@ impl Gate {
             *peer = self.keys.id(*peer);
         }
         self.roster.handle(now, input);
+    }
+
+    pub(super) fn handle_timeout(&mut self, now: Time) {
+        self.roster.handle_timeout(now);
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Deadline> {
+        self.roster.poll_timeout()
     }
 
     pub(super) fn poll_output(&mut self) -> Option<Output<RosterMessage, NodeEvent>> {
