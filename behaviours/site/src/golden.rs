@@ -404,6 +404,7 @@ fn route_messages() -> [RouteMessage; 6] {
         load: Some(0.5),
         served: None,
         offers: Offers::new([(1, offer)]),
+        first_ports: vec![80],
     };
     let mut replica = Replica::new(contact(), PLACE, &serving);
     replica.proof = Some(proof());

@@ -5,7 +5,7 @@
 //!
 //! | kind | frame | value |
 //! |---|---|---|
-//! | 1 | open | the service. Extra: 1 for UDP, and the port; port 0 is the first |
+//! | 1 | open | the service. Extra: flags, and the port; without its flag, port 0 is the first |
 //! | 2 | accept | 0 |
 //! | 3 | refuse | 1: no such port; 2: too many clients; 3: no permit; otherwise unavailable |
 //! | 4 | data | the length of the body, at most the sender's credit |
@@ -36,6 +36,9 @@ pub const HEADER: usize = 16;
 /// Size of a client's address, bytes.
 const ADDRESS: usize = 18;
 const HELLO: u8 = 11;
+/// The flags of a target: its port is UDP; it is [`Target::OWN_PORT`], and not just any.
+const UDP_FLAG: u8 = 1;
+const OWN_PORT_FLAG: u8 = 2;
 
 /// The purpose of a substream: a lane or a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -145,7 +148,9 @@ impl LaneFrame {
         let mut extra = [0; 3];
         if let Self::Open(target) | Self::OpenFor(target) = self {
             let [high, low] = target.port.unwrap_or(0).to_be_bytes();
-            extra = [target.is_udp.into(), high, low];
+            let is_own = target.port == Some(Target::OWN_PORT);
+            let flags = (u8::from(target.is_udp) * UDP_FLAG) | (u8::from(is_own) * OWN_PORT_FLAG);
+            extra = [flags, high, low];
         }
         header(kind, extra, channel, value)
     }
@@ -185,8 +190,8 @@ impl SessionFrame {
         let bytes = u32::try_from(value).ok().map(|bytes| bytes as usize);
         let target = Target {
             service: OverlayId(value),
-            port: Some(number).filter(|&port| port != 0),
-            is_udp: flag != 0,
+            port: (number != 0 || flag & OWN_PORT_FLAG != 0).then_some(number),
+            is_udp: flag & UDP_FLAG != 0,
         };
         let frame = match kind {
             1 => Self::Logged(LaneFrame::Open(target)),

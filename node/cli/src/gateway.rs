@@ -18,6 +18,7 @@ use super::{
     exit::{Exit, Failure},
     forward::access::AccessArgs,
     output::{Output, table, warn},
+    share::lookup::is_private,
 };
 
 /// Longest wait for the first result from an ACME authority.
@@ -49,6 +50,15 @@ struct NewGateway {
     #[arg(help = "http[s]://HOST[:PORT][/PATH], tls://HOST[:PORT] or IP:PORT; HOST may be *.NAME")]
     #[arg(value_parser = pasted::parse::<GateUrl>)]
     url: GateUrl,
+    /// The one port of the service to which the URL leads [default: its present port]
+    #[arg(long, value_name = "PORT")]
+    port: Option<u16>,
+    /// Serve only visitors with a link from `gateway invite`. Needs https, or the host localhost
+    #[arg(long, conflicts_with = "public")]
+    login: bool,
+    /// Serve all visitors, even if the audience of the service is narrow
+    #[arg(long)]
+    public: bool,
     /// PEM file with the certificate chain. The node follows its changes
     #[arg(long, value_name = "FILE", requires = "cert_key")]
     cert: Option<PathBuf>,
@@ -87,6 +97,7 @@ pub(super) async fn gateway(
                 deadline += CERTIFICATE_WAIT;
                 let peers = super::identify::find_grantees(&client, &new.with).await?;
                 let app = new.access.enter(&client, &new.app).await?;
+                require_choice(&client, &app, new).await?;
                 (
                     "gateway.add",
                     entry(&app, new, &peers).map_err(Failure::usage)?,
@@ -142,6 +153,24 @@ pub(super) async fn gateway(
             .iter()
             .try_for_each(|record| writeln!(to, "{record}"))
     })
+}
+
+/// Errors: the audience is narrow, and neither an option nor an existing entry says who may visit.
+async fn require_choice(client: &Client, app: &str, new: &NewGateway) -> Result<(), Failure> {
+    if new.login || new.public || !is_private(client, app).await {
+        return Ok(());
+    }
+
+    let name = format!("gateway {app}={}", new.url);
+    let checks = settled_checks(client, None, Instant::now()).await?;
+    if checks.iter().any(|check| check.name == name) {
+        return Ok(());
+    }
+    let message = format!(
+        "{} has a narrow audience, but everyone could visit {}",
+        new.app, new.url
+    );
+    Err(Failure::usage(message).help("add --login for invited visitors, or --public for all"))
 }
 
 /// The checks of all entries, as soon as the `added` one awaits nothing.
@@ -204,6 +233,9 @@ fn entry(app: &str, new: &NewGateway, peers: &[PeerName]) -> Result<String, Stri
     let list = |values: &[String]| (!values.is_empty()).then(|| values.join(" "));
     let peers: Vec<_> = peers.iter().map(PeerName::to_string).collect();
     for (name, value) in [
+        ("port", new.port.map(|port| port.to_string())),
+        ("login", new.login.then(|| "on".to_owned())),
+        ("public", new.public.then(|| "on".to_owned())),
         (
             "redirect-from",
             list(&new.redirect_from).map(|hosts| hosts.to_lowercase()),

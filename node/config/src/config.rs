@@ -40,7 +40,7 @@ pub use self::{
     directories::{BaseDirectories, JOINED_FILE, SYSTEM_CONFIG_DIR, socket_in},
     error::ConfigError,
     frontends::{DnsConfig, Frontends, Metrics},
-    gate::{Gate, GateScheme, GateUrl},
+    gate::{Gate, GateAccess, GateScheme, GateUrl},
     layers::{Layers, MergedConfig, Sources},
     net::{Kademlia, NatConfig, NetConfig, PrivateAddresses},
     origin::Origin,

@@ -9,7 +9,9 @@ use std::{
 };
 
 use futures::FutureExt;
-use opus_config::{Config, Gate, GateScheme, keys, preflight::check, settings::Settings};
+use opus_config::{
+    Config, Gate, GateScheme, keys, preflight::check, settings::Settings, state::StateDir,
+};
 use opus_gateway::{
     Entrance, GatewayGroups, Mirrors, ServiceView, Upstream, VirtualHost,
     names::{self, Server},
@@ -19,6 +21,7 @@ use opus_runtime::{
     Level,
     tunnel::{self, GateState, Tunnels},
 };
+use opus_site::Refusal;
 use tokio::{
     sync::watch,
     task::{JoinHandle, JoinSet},
@@ -28,6 +31,8 @@ use super::{ListenError, RunError};
 
 /// Interval at which the gateways are checked, and failed ones opened again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The remedy for an entry that cannot serve.
+const SERVICE_FIX: &str = "check the service with opus-node app show, or remove its gateway";
 /// The remedy for a certificate that is missing or bad.
 const CERTIFICATE_FIX: &str = "for --cert and --cert-key, give PEM files that the node's user can \
                                read; for ACME, check its options and the host's DNS record; to try \
@@ -72,8 +77,15 @@ type GatePort = (SocketAddr, Option<Gate>);
 
 /// Opens all entry points. The gateways then follow the configuration.
 ///
-/// Errors: an address cannot be bound.
-pub(super) async fn open(settings: &Settings, tunnels: Tunnels) -> Result<Frontends, RunError> {
+/// Errors: an address cannot be bound, or the file of the entries is unreadable.
+pub(super) async fn open(
+    settings: &Settings,
+    dir: &StateDir,
+    tunnels: Tunnels,
+) -> Result<Frontends, RunError> {
+    if let Some(warning) = tunnels.open_entries(dir)? {
+        tracing::warn!("{warning}");
+    }
     tunnel::raise_file_limit();
     let mut changes = settings.watch();
     let config = changes.borrow_and_update().clone();
@@ -147,6 +159,7 @@ impl Gateways {
             .map(|it| (SocketAddr::new(it.url.listen.ip(), 80), None));
         let ports: Vec<_> = gates.iter().map(port_of).chain(redirect.clone()).collect();
         self.close_except(&ports).await;
+        self.tunnels.retain_entries(gates).await;
 
         let before = self.tunnels.gateways().borrow().clone();
         let (mut hosts, mut states) = (Vec::new(), Vec::new());
@@ -167,12 +180,13 @@ impl Gateways {
                 Some(check) if !was_open => Err(check.clone()),
                 Some(_) | None => self.open_one(gate, config, &mut hosts),
             };
-            let (is_open, check) = match opened {
-                Ok(()) if is_running => (true, self.check_entry(&hosts[first..]).await),
-                Ok(()) => (true, check("", None, "")),
+            let is_open = opened.is_ok();
+            let (check, is_denied) = match opened {
+                Ok(()) if is_running => self.review(gate, &hosts[first..]).await,
+                Ok(()) => (check("", None, ""), false),
                 Err(check) => {
                     hosts.truncate(first);
-                    (false, check)
+                    (check, false)
                 }
             };
             let mut check = no_dns.filter(|_| is_open).unwrap_or(check);
@@ -187,6 +201,7 @@ impl Gateways {
             states.push(GateState {
                 gate,
                 is_open,
+                is_denied,
                 check,
             });
         }
@@ -195,9 +210,7 @@ impl Gateways {
         if let Some(Err(error)) = redirect.filter(|_| is_changed).map(|it| self.bind(it)) {
             tracing::info!(%error, "port 80 does not redirect to HTTPS");
         }
-        let addresses = self.open.iter().map(|(_, address, _)| *address).collect();
-        let handle = self.tunnels.handle();
-        handle.order(|core| core.replicas().set_gateways(addresses));
+        self.announce_addresses();
         self.hosts.send_replace(hosts);
         if is_running {
             self.erase_unused_mirrors(&states).await;
@@ -206,6 +219,12 @@ impl Gateways {
         if states != before {
             self.tunnels.gateways().send_replace(states);
         }
+    }
+
+    fn announce_addresses(&self) {
+        let addresses = self.open.iter().map(|(_, address, _)| *address).collect();
+        let handle = self.tunnels.handle();
+        handle.order(|core| core.replicas().set_gateways(addresses));
     }
 
     async fn close_except(&mut self, ports: &[GatePort]) {
@@ -335,6 +354,20 @@ impl Gateways {
         }
     }
 
+    /// Checks an open entry. Also returns whether it is denied.
+    async fn review(&self, gate: &Gate, hosts: &[Arc<VirtualHost>]) -> (Check, bool) {
+        if gate.url.scheme != GateScheme::Tcp {
+            let check = self.check_entry(hosts).await;
+            return (check, hosts.iter().any(|host| host.upstream.is_denied()));
+        }
+
+        if let Err(Refusal::Denied(cause)) = opus_gateway::review(gate, &self.tunnels).await {
+            (failed(gate, &cause, SERVICE_FIX), true)
+        } else {
+            (check("", None, ""), false)
+        }
+    }
+
     /// The worst finding among the names of one entry.
     async fn check_entry(&self, hosts: &[Arc<VirtualHost>]) -> Check {
         let mut checks = vec![check("", None, "")];
@@ -405,8 +438,7 @@ async fn check_host(host: &VirtualHost) -> Check {
         .map(ToString::to_string)
         .or(host.failure())
     {
-        let fix = "check the service with opus-node app show, or remove its gateway";
-        return failed(&host.gate, &cause, fix);
+        return failed(&host.gate, &cause, SERVICE_FIX);
     }
     let certificate = host.certificate.as_ref();
     let mut passed = check("", None, "");

@@ -96,7 +96,7 @@ pub async fn run(
     facts.shares = Some(Arc::clone(&shares));
     let service = NodeService::new(handle.clone(), facts);
     let (scraped, page) = metrics::start(&config, &service).await?;
-    let frontends = frontends::open(&settings, service.tunnels()).await?;
+    let frontends = frontends::open(&settings, &dir, service.tunnels()).await?;
     let mut stop_asked = service.stop_requested();
     let components = runner.start(service.clone(), about(&config, &identity));
     let server = ipc_server(&config, &service, about(&config, &identity));

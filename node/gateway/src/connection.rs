@@ -30,6 +30,7 @@ use tokio_rustls::{
 use super::{
     host::{VirtualHost, VirtualHosts},
     replicas::{BUFFER_MAX, Pool},
+    upstream::ServiceView,
     visitor::Visitor,
 };
 
@@ -128,20 +129,18 @@ async fn serve_tls(
         drop(host);
         return serve_http(stream, visitor, tunnels).await;
     }
-    let service = host
-        .upstream
-        .links
-        .subscribe()
-        .await
-        .map_err(io::Error::other)?;
+    let ServiceView::Server(server) = host.upstream.view().await? else {
+        return Err(io::ErrorKind::Unsupported.into());
+    };
+    let service = &server.service;
     visitor.enter(&host, service.overlay);
-    let target = Target::first_of(service.overlay);
-    let replica = tunnels.connect(&service, target, Some(visitor.address));
+    let target = Target::tcp(service.overlay, host.upstream.port(&server).await?);
+    let replica = tunnels.connect(service, target, Some(visitor.address));
     let mut replica = replica.await.map_err(io::Error::other)?.into_stream();
     replica.write_all(&received).await?;
     replica.flush().await?;
     let app = Some(target.service);
-    super::until_removed(
+    super::until_ended(
         tunnels,
         &host.gate,
         tunnels.carry_streams(stream, replica, app).boxed(),
@@ -186,7 +185,7 @@ async fn serve_http(
     let (gate, app) = lock(&visitor.latest)
         .clone()
         .ok_or(io::ErrorKind::NotFound)?;
-    super::until_removed(
+    super::until_ended(
         tunnels,
         &gate,
         tunnels.carry_streams(near, far, Some(app)).boxed(),

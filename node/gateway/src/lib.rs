@@ -1,7 +1,7 @@
 //! Gateways: local ports that forward to a service, for clients that use neither DNS nor
 //! `route.resolve`.
 //!
-//! At a port of one service, each connection goes through a [`tunnel`] to the first TCP port of a
+//! At a port of one service, each connection goes through a [`tunnel`] to the entry's port at a
 //! replica. There are no retries after a replica has accepted: if it fails, the client is reset.
 //! The submodules serve the ports that services share by host name (docs/operating/gateways.md).
 
@@ -23,8 +23,7 @@ mod visitor;
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
-use opus_apps::AppRef;
-use opus_config::Gate;
+use opus_config::{Gate, GateAccess};
 use opus_http::{Port, Reception};
 use opus_places::Claimant;
 use opus_runtime::{
@@ -44,7 +43,7 @@ pub use self::{
     groups::{GatewayGroups, GatewayZone},
     host::{VirtualHost, VirtualHosts, covers_host},
     mirror::Mirrors,
-    upstream::{ServiceView, Upstream},
+    upstream::{ServerView, ServiceView, Upstream},
 };
 
 /// How long a client waits for the spec.
@@ -100,6 +99,19 @@ pub async fn run(listener: TcpListener, entrance: Entrance, tunnels: Tunnels) {
     }
 }
 
+/// Applies the rules to an entry with a port of its own. Call it every second.
+///
+/// Errors: it may not serve, or its service is unknown.
+pub async fn review(gate: &Gate, tunnels: &Tunnels) -> Result<(), Refusal> {
+    let entry = tunnels.admit_entry(gate).await?;
+    if entry.port.is_none() {
+        let service = tunnels.handle().ask(move |core| core.subscribe(&entry.app));
+        let service = service.await.map_err(|_| Refusal::Draining)??;
+        tunnels.bind_entry(gate, &service).await?;
+    }
+    Ok(())
+}
+
 /// The listener that is bound already, or a new one. `None` while the gateway is closed.
 fn listen(bound: Option<TcpListener>, address: SocketAddr, is_open: bool) -> Option<TcpListener> {
     if bound.is_some() || !is_open {
@@ -138,12 +150,9 @@ impl Port for GatewayPort {
     async fn serve(self: Arc<Self>, client: TcpStream, from: SocketAddr) -> io::Result<()> {
         let tunnels = &self.tunnels;
         let served = match &self.entrance {
-            Entrance::Service(gate) => until_removed(
-                tunnels,
-                gate,
-                serve(client, from, &gate.app, tunnels).boxed(),
-            )
-            .boxed(),
+            Entrance::Service(gate) => {
+                until_ended(tunnels, gate, serve(client, from, gate, tunnels).boxed()).boxed()
+            }
             Entrance::Shared(hosts) => {
                 connection::serve(client, from, hosts.clone(), tunnels).boxed()
             }
@@ -169,8 +178,8 @@ impl Port for GatewayPort {
     }
 }
 
-/// Runs `served` until the operator removes its entry.
-async fn until_removed(
+/// Runs `served` until its entry [has ended](has_ended).
+async fn until_ended(
     tunnels: &Tunnels,
     gate: &Gate,
     mut served: BoxFuture<'_, io::Result<()>>,
@@ -182,29 +191,41 @@ async fn until_removed(
             Ok(()) = entries.changed() => {}
         }
 
-        if is_removed(tunnels, gate) {
-            return Err(io::Error::other("the entry was removed"));
+        if has_ended(tunnels, gate) {
+            return Err(io::Error::other("the entry has ended"));
         }
     }
 }
 
-fn is_removed(tunnels: &Tunnels, gate: &Gate) -> bool {
+/// Whether the entry is removed or denied, or has got a login or another port.
+fn has_ended(tunnels: &Tunnels, gate: &Gate) -> bool {
+    let has_login = |gate: &Gate| gate.access() == GateAccess::Login;
+    let is_same = |other: &Gate| {
+        (&other.url, &other.app) == (&gate.url, &gate.app)
+            && has_login(other) == has_login(gate)
+            && gate.port().is_none_or(|port| other.port() == Some(port))
+    };
+
     let entries = tunnels.gateways().borrow();
     !entries
         .iter()
-        .any(|entry| entry.gate.url == gate.url && entry.gate.app == gate.app)
+        .any(|entry| is_same(&entry.gate) && !entry.is_denied)
 }
 
 async fn serve(
     client: TcpStream,
     address: SocketAddr,
-    app: &AppRef,
+    gate: &Gate,
     tunnels: &Tunnels,
 ) -> io::Result<()> {
+    let app = &gate.app;
     let traffic = tunnels.handle().traffic();
     let (client, is_remote) = metered_socket(client, traffic)?;
-    let service = follow(app, tunnels).await?;
-    let target = Target::first_of(service.overlay);
+    let service = follow(gate, tunnels).await?;
+    let target = Target::tcp(
+        service.overlay,
+        tunnels.await_entry_port(gate, &service).await?,
+    );
     let replica = tunnels.connect(&service, target, Some(address)).await;
     if let Err(why @ Unreached::Denied) = &replica {
         tunnels.warn_of_name(|| format!("the gateway for {app} is refused: {why}"));
@@ -217,15 +238,16 @@ async fn serve(
 
 /// Subscribes to the service, waiting for its spec to reach this node if necessary.
 ///
-/// Errors: the name is ambiguous, unknown, retired or no service, or a permit is missing. The cause
+/// Errors: the name is ambiguous, unknown, retired or no service, or the entry is denied. The cause
 /// is logged.
-async fn follow(app: &AppRef, tunnels: &Tunnels) -> io::Result<Arc<Subscription>> {
+async fn follow(gate: &Gate, tunnels: &Tunnels) -> io::Result<Arc<Subscription>> {
+    let app = &gate.app;
     let (handle, deadline) = (tunnels.handle(), Instant::now() + SPEC_WAIT);
     let cause = loop {
         let name = app.clone();
         let followed = handle.ask(move |core| core.subscribe(&name)).await;
         match followed.map_err(io::Error::other)? {
-            Ok(service) => match tunnels.authorize_gateway(&service).await {
+            Ok(service) => match admit(gate, &service, tunnels).await {
                 Ok(()) => return Ok(service),
                 Err(refusal) => break refusal.to_string(),
             },
@@ -238,4 +260,13 @@ async fn follow(app: &AppRef, tunnels: &Tunnels) -> io::Result<Arc<Subscription>
     };
     tunnels.warn_of_name(|| format!("the gateway for {app} refuses its clients: {cause}"));
     Err(io::Error::other(cause))
+}
+
+async fn admit(gate: &Gate, service: &Subscription, tunnels: &Tunnels) -> Result<(), Refusal> {
+    tunnels.authorize_gateway(service).await?;
+    match tunnels.admit_entry(gate).await {
+        // Only the spec shows an audience, and Kademlia finds replicas without it.
+        Err(Refusal::NotFound(_)) if gate.access() == GateAccess::Public => Ok(()),
+        admitted => admitted.map(drop),
+    }
 }

@@ -60,7 +60,6 @@ pub struct Mirrors {
 pub(super) struct SiteTerms {
     pub(super) app: AppRef,
     pub(super) overlay: OverlayId,
-    pub(super) is_private: bool,
     /// The current release, and then those that may stand in for it.
     listed: Vec<Digest>,
     origin: NodeId,
@@ -171,7 +170,6 @@ impl SiteTerms {
         Self {
             app: app.app.clone(),
             overlay: app.overlay,
-            is_private: app.spec.is_private(),
             listed: sites.map(|release| Digest(release.manifest)).collect(),
             origin: content.node.0,
         }

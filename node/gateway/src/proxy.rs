@@ -15,13 +15,13 @@ use hyper::{
     },
     http::request::Parts,
 };
-use opus_runtime::Subscription;
 use opus_transport::task::lock;
 use opus_web::{Body, DrainedBody, full};
 
 use super::{
     host::VirtualHost,
     replicas::{Attempts, header_of},
+    upstream::ServerView,
     visitor::{Visitor, page},
 };
 
@@ -38,10 +38,11 @@ const TRUSTED: [&str; 8] = [
 pub(super) async fn pass(
     visitor: &Visitor,
     host: &VirtualHost,
-    service: &Subscription,
-    is_hosted: bool,
+    server: &ServerView,
     request: Request<DrainedBody>,
 ) -> io::Result<Response<Body>> {
+    let (service, is_hosted) = (&*server.service, server.is_hosted);
+    let port = host.upstream.port(server).await?;
     let (mut head, body) = request.into_parts();
     let ip = visitor.address.ip();
     let is_websocket = filter_headers(
@@ -64,6 +65,7 @@ pub(super) async fn pass(
     };
     let links = &host.upstream.links;
     let mut attempts = Attempts::new(links, service);
+    attempts.port = port;
     attempts.visitor = (!is_hosted).then_some((visitor.address, &visitor.pool));
     let mut response = match forward(attempts, head, body).await {
         Err(error) if error.kind() != ErrorKind::NotConnected => {

@@ -3,7 +3,10 @@
 use std::{
     io,
     net::IpAddr,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -27,10 +30,13 @@ const TURN_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A service as one gateway entry knows it.
 pub struct Upstream {
+    gate: Gate,
     pub(super) links: ReplicaLinks,
     /// `None` for an entry that does not read HTTP.
     mirrors: Option<Mirrors>,
     view: Mutex<Option<ServiceView>>,
+    /// Whether the last view was denied.
+    is_denied: AtomicBool,
     /// The site whose mirror must stay on disk.
     mirrored: Mutex<Option<OverlayId>>,
     /// The requests in progress at a component.
@@ -41,10 +47,16 @@ pub struct Upstream {
 #[derive(Clone)]
 pub enum ServiceView {
     Site(SiteMirror),
-    Server {
-        service: Arc<Subscription>,
-        is_hosted: bool,
-    },
+    Server(ServerView),
+}
+
+/// A service whose replicas answer the requests.
+#[derive(Clone)]
+pub struct ServerView {
+    pub(super) service: Arc<Subscription>,
+    pub(super) is_hosted: bool,
+    /// `None` until the service has had a replica.
+    port: Option<u16>,
 }
 
 /// The part of a spec that concerns a gateway.
@@ -58,9 +70,11 @@ struct KnownService {
 impl Upstream {
     pub fn new(gate: &Gate, mirrors: &Mirrors) -> Self {
         Self {
+            gate: gate.clone(),
             links: ReplicaLinks::new(gate.app.clone(), mirrors.tunnels.clone()),
             mirrors: (gate.url.scheme != GateScheme::Tls).then(|| mirrors.clone()),
             view: Mutex::default(),
+            is_denied: false.into(),
             mirrored: Mutex::default(),
             turns: Places::default(),
         }
@@ -79,12 +93,28 @@ impl Upstream {
         self.links.expire();
         let view = self.read_view().await;
         *lock(&self.view) = view.as_ref().ok().cloned();
+        self.is_denied
+            .store(matches!(view, Err(Refusal::Denied(_))), Relaxed);
         match &view {
             Ok(ServiceView::Site(mirror)) => *lock(&self.mirrored) = Some(mirror.overlay()),
-            Ok(ServiceView::Server { .. }) | Err(Refusal::Draining) => {}
+            Ok(ServiceView::Server(_)) | Err(Refusal::Draining) => {}
             Err(_) => *lock(&self.mirrored) = None,
         }
         view
+    }
+
+    /// Whether the rules forbid the entry to serve.
+    pub fn is_denied(&self) -> bool {
+        self.is_denied.load(Relaxed)
+    }
+
+    /// The one port to which the entry leads. Errors: it has none, and no replica appears.
+    pub(super) async fn port(&self, server: &ServerView) -> io::Result<u16> {
+        let tunnels = &self.links.tunnels;
+        match server.port {
+            Some(port) => Ok(port),
+            None => Box::pin(tunnels.await_entry_port(&self.gate, &server.service)).await,
+        }
     }
 
     pub fn mirrored(&self) -> Option<OverlayId> {
@@ -95,7 +125,7 @@ impl Upstream {
     pub(super) fn has_source(&self, has_just_failed: bool) -> bool {
         match &*lock(&self.view) {
             Some(ServiceView::Site(mirror)) => mirror.can_serve(),
-            Some(ServiceView::Server { service, .. }) => {
+            Some(ServiceView::Server(ServerView { service, .. })) => {
                 !has_just_failed && !service.watch().borrow().replicas.is_empty()
             }
             None => false,
@@ -121,19 +151,18 @@ impl Upstream {
             site,
             has_fallback,
         } = known.await.map_err(|_| Refusal::Draining)??;
+        tunnels.admit_entry(&self.gate).await?;
+
         let Some((terms, mirrors)) = site.zip(self.mirrors.as_ref()) else {
             lock(&self.mirrored).take_if(|_| !has_fallback);
-            return Ok(ServiceView::Server {
-                service: self.links.subscribe().await?,
+            let service = self.links.subscribe().await?;
+            return Ok(ServiceView::Server(ServerView {
+                port: tunnels.bind_entry(&self.gate, &service).await?,
+                service,
                 is_hosted,
-            });
+            }));
         };
 
-        if terms.is_private {
-            tunnels
-                .authorize_mirror(terms.app.clone(), terms.overlay)
-                .await?;
-        }
         let mirror = mirrors.open(terms).await;
         mirror.map(ServiceView::Site).map_err(|_| Refusal::Draining)
     }
@@ -143,7 +172,7 @@ impl ServiceView {
     pub(super) fn overlay(&self) -> OverlayId {
         match self {
             Self::Site(mirror) => mirror.overlay(),
-            Self::Server { service, .. } => service.overlay,
+            Self::Server(server) => server.service.overlay,
         }
     }
 }

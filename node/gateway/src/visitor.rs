@@ -114,7 +114,7 @@ impl Responder for Visitor {
                 .as_ref()
                 .is_some_and(ClientPermit::is_displaced)
                 || matches!(&exchange.view, ServiceView::Site(mirror) if mirror.is_closed())
-                || super::is_removed(&self.tunnels, &exchange.gate)
+                || super::has_ended(&self.tunnels, &exchange.gate)
         };
 
         if lock(&self.exchanges)
@@ -217,13 +217,12 @@ impl Visitor {
                 }
                 (response, Box::pin(self.begin_exchange(host, &view)).await)
             }
-            ServiceView::Server { service, is_hosted } => {
+            ServiceView::Server(server) => {
                 let exchange = Box::pin(self.begin_exchange(host, &view)).await;
                 let passed = Box::pin(proxy::pass(
                     self,
                     host,
-                    service,
-                    *is_hosted,
+                    server,
                     Request::from_parts(head, body),
                 ));
                 (passed.await?, exchange)

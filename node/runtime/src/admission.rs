@@ -6,4 +6,5 @@ pub(crate) mod fuzz;
 mod gatekeeper;
 mod muxer;
 
+pub(crate) use self::gatekeeper::load;
 pub use self::gatekeeper::{FILE_PREFIX, Gatekeeper, ROSTER_PREFIX};

@@ -25,6 +25,8 @@ mod connect;
 mod datagrams;
 mod dial;
 mod end;
+mod entries;
+mod entry_file;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod fuzz;
 mod hosts;
@@ -66,11 +68,12 @@ use tokio::{
 
 pub use self::socket::has_left;
 use self::{
-    clients::Clients, datagrams::Datagrams, dial::Outbound, end::End, proxy::proxy,
-    sessions::Sessions, socket::MeteredClient,
+    clients::Clients, datagrams::Datagrams, dial::Outbound, end::End, entry_file::EntryFile,
+    proxy::proxy, sessions::Sessions, socket::MeteredClient,
 };
 pub use self::{
     clients::{LimitWarning, raise_file_limit},
+    entries::{EntryService, GateState, only_port},
     hosts::{connect_any, resolve_host},
     probe::probe,
     proxy_header::PROXY_HEADER_LOCAL,
@@ -108,15 +111,7 @@ struct TunnelState {
     remote_limit: LimitWarning,
     bad_name: LimitWarning,
     gateways: watch::Sender<Vec<GateState>>,
-}
-
-/// The state of a gateway entry.
-#[derive(Clone, Debug, PartialEq)]
-pub struct GateState {
-    pub gate: opus_config::Gate,
-    /// Whether it has its port, its host name and its files.
-    pub is_open: bool,
-    pub check: opus_ipc::message::Check,
+    entries: EntryFile,
 }
 
 /// The client of a connection, as far as its replica's node knows it.
@@ -217,19 +212,6 @@ impl Tunnels {
     pub async fn authorize_gateway(&self, service: &Subscription) -> Result<(), Refusal> {
         let permits = self.permits.of_service(service.overlay, PermitScope::All);
         self.authorize(service, permits).await
-    }
-
-    /// Like [`Self::authorize_gateway`], for a known service without a subscription.
-    pub async fn authorize_mirror(
-        &self,
-        app: opus_apps::AppRef,
-        service: OverlayId,
-    ) -> Result<(), Refusal> {
-        let permits = self.permits.of_service(service, PermitScope::All);
-        let verdict = self
-            .handle
-            .ask(move |core| core.admit_client(&app, &permits));
-        verdict.await.unwrap_or(Err(Refusal::Draining))
     }
 
     /// Connects to a replica of `service`, trying all of them for some seconds.

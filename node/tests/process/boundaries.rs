@@ -150,7 +150,7 @@ async fn check(start: &str, flags: &str) {
     let mut node = Node::new(command, bench.path("n")).started().await;
     for line in [
         &format!("deploy www --name wiki --copies 0 {flags}"),
-        "gateway add wiki http://localhost",
+        "gateway add wiki http://localhost --public",
         "forward wiki 9000:80 --keep",
     ] {
         bench

@@ -23,6 +23,7 @@ use super::{
 mod dns;
 mod manners;
 mod mirror;
+mod ports;
 mod proxy;
 mod web;
 

@@ -14,7 +14,7 @@ use super::{
     exposure::{Accepted, Exposure, NodeAddresses, unique},
     listing::{ListedPort, Listing, Port},
     offer::{Offer, Offers, split},
-    replica::Serving,
+    replica::{FIRST_PORTS_MAX, Serving},
     sticky::{ClientKey, LastReplicas},
     target::{Target, Unreached},
     turns::{self, Contender, Turn},
@@ -52,7 +52,8 @@ pub struct NewReplica {
     pub overlay: OverlayId,
     /// Its attachment.
     pub att: u32,
-    /// The ports that tunnels may reach, each with the number that clients request.
+    /// The ports that tunnels may reach, each with the number that clients request. One with
+    /// [`Target::OWN_PORT`] also answers to the number at which it listens.
     pub ports: Vec<(Port, u16)>,
     /// Which of its addresses clients learn.
     pub exposure: Exposure,
@@ -329,7 +330,10 @@ impl Hosted {
     /// The index of the port for clients of `target`.
     fn port_for(&self, target: Target) -> Option<usize> {
         self.spec.ports.iter().position(|(port, requested)| {
-            port.udp == target.is_udp && target.port.is_none_or(|it| it == *requested)
+            let is_meant = |number| {
+                number == *requested || (*requested == Target::OWN_PORT && number == port.port)
+            };
+            port.udp == target.is_udp && target.port.is_none_or(is_meant)
         })
     }
 
@@ -358,7 +362,21 @@ fn combine(now: Time, node: &NodeAddresses, replicas: &[&Hosted], slots: u32) ->
         load: mean_load(now, replicas),
         offers: Offers::new(replicas.iter().map(|it| (it.index, it.spec.offer.clone()))),
         served: rates.reduce(|sum, rate| sum + rate),
+        first_ports: first_ports(replicas),
     }
+}
+
+fn first_ports(replicas: &[&Hosted]) -> Vec<u16> {
+    let mut numbers = Vec::new();
+    for replica in replicas {
+        if let Some((_, number)) = replica.spec.ports.iter().find(|(port, _)| !port.udp)
+            && !numbers.contains(number)
+        {
+            numbers.push(*number);
+        }
+    }
+    numbers.truncate(FIRST_PORTS_MAX);
+    numbers
 }
 
 /// The tested addresses of `replicas`; `None` if none is tested.

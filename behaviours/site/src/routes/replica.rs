@@ -19,6 +19,8 @@ const LIST_BYTES_MAX: usize = 12_000;
 pub(super) const PULL_MIN: f32 = 0.005;
 /// Maximum number of ports of a replica, which is the most that a program may register.
 pub const PORTS_MAX: usize = 16;
+/// Maximum [`Serving::first_ports`]. Two show that a service has no single port.
+pub(super) const FIRST_PORTS_MAX: usize = 2;
 /// Maximum number of slots of a replica. No node offers this many.
 const SLOTS_MAX: u32 = 1 << 20;
 /// Full load on the wire, where load is in thousandths.
@@ -74,6 +76,8 @@ pub struct Serving {
     pub served: Option<f32>,
     /// The capacities and URLs that they state.
     pub offers: Offers,
+    /// The first TCP port of each, as clients request it; the earliest replica first.
+    pub first_ports: Vec<u16>,
 }
 
 /// The replicas of a service at one node, as nodes exchange them.
@@ -103,6 +107,9 @@ pub struct Replica {
     /// The capacities and URLs that they state.
     #[serde(default, skip_serializing_if = "Offers::is_empty")]
     pub offers: Offers,
+    /// See [`Serving::first_ports`]. Empty for a replica from Kademlia.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub first_ports: Vec<u16>,
 }
 
 impl Replica {
@@ -121,6 +128,7 @@ impl Replica {
             proof: None,
             balance: None,
             offers: serving.offers.clone(),
+            first_ports: serving.first_ports.clone(),
         }
     }
 
@@ -168,12 +176,13 @@ impl Replica {
     pub(super) fn differs(&self, other: &Self) -> bool {
         (&self.contact, &self.ports, self.slots) != (&other.contact, &other.ports, other.slots)
             || (&self.listing, &self.proof) != (&other.listing, &other.proof)
-            || self.offers != other.offers
+            || (&self.offers, &self.first_ports) != (&other.offers, &other.first_ports)
     }
 
     /// Returns the signed part: all that determines where clients connect.
     pub(super) fn statement(&self) -> Vec<u8> {
-        codec::encode(&(&self.contact, &self.ports, &self.listing, &self.offers))
+        let ports = (&self.ports, &self.first_ports);
+        codec::encode(&(&self.contact, ports, &self.listing, &self.offers))
     }
 
     /// Rejects or clamps invalid values from a peer.
@@ -185,6 +194,7 @@ impl Replica {
         if self.listing.as_ref().is_some_and(|it| it.ports().is_none()) {
             return Err(Malformed::Invalid("invalid listing of addresses"));
         }
+        self.first_ports.truncate(FIRST_PORTS_MAX);
         self.place = self.place.map(Position::clamped);
         self.slots = self.slots.min(SLOTS_MAX);
         self.load = self.load.map(|load| load.min(FULL));

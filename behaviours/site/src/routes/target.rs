@@ -14,6 +14,21 @@ pub struct Target {
 }
 
 impl Target {
+    /// Stands for a replica's first TCP port if its program states no number for clients. Such
+    /// ports are often drawn, and differ between the replicas of one service.
+    pub const OWN_PORT: u16 = 0;
+    /// The only port of a hosted application.
+    pub const HOSTED_PORT: u16 = 80;
+
+    /// One TCP port of a service.
+    pub const fn tcp(service: OverlayId, port: u16) -> Self {
+        Self {
+            service,
+            port: Some(port),
+            is_udp: false,
+        }
+    }
+
     /// The first TCP port of a service.
     pub const fn first_of(service: OverlayId) -> Self {
         Self {

@@ -1,11 +1,18 @@
 //! The keys of `node.limit_set` that edit a list: `gateway.add` and `gateway.remove`, `ban.add` and
 //! `ban.remove`. Clients that rewrite a whole list would undo each other's changes.
 
-use opus_config::{Gate, GateUrl, keys};
+use std::{sync::Arc, time::Duration};
+
+use opus_config::{Gate, GateAccess, GateUrl, keys};
 use opus_ipc::message::{Code, Fault, LimitsSet, NodeLimitSet, Role};
+use opus_runtime::tunnel::only_port;
+use opus_site::Refusal;
 use tokio::sync::Mutex;
 
 use super::{config, ctx::ServiceCtx};
+
+/// How long `gateway.add` waits for the ports of a service. Later, its first replica decides.
+const REPLICA_WAIT: Duration = Duration::from_secs(2);
 
 /// Orders concurrent edits of the list.
 static EDITING: Mutex<()> = Mutex::const_new(());
@@ -21,13 +28,15 @@ pub(super) async fn set(ctx: &ServiceCtx, params: NodeLimitSet) -> Result<Limits
     }
 }
 
-/// Adds an entry, or replaces its options. Errors: it does not open; nothing has changed.
+/// Adds an entry, or replaces its options. Errors: it is denied or does not open; nothing changes.
 async fn add(ctx: &ServiceCtx, entry: &str) -> Result<LimitsSet, Fault> {
-    let gate: Gate = entry.parse().map_err(invalid)?;
+    let mut gate: Gate = entry.parse().map_err(invalid)?;
     let _editing = EDITING.lock().await;
     let before = added(ctx).await?;
     let mut after = before.clone();
-    after.retain(|it| it.url != gate.url || it.app != gate.app);
+    let is_same = |other: &mut Gate| other.url == gate.url && other.app == gate.app;
+    let replaced = after.extract_if(.., is_same).last();
+    complete(ctx, &mut gate, replaced.as_ref()).await?;
     after.push(gate.clone());
     let set = store(ctx, &after).await?;
     let all = ctx.tunnels.gateways().borrow().clone();
@@ -38,6 +47,42 @@ async fn add(ctx: &ServiceCtx, entry: &str) -> Result<LimitsSet, Fault> {
     let mut fault = invalid(failed.check.cause.unwrap_or_default());
     fault.help = failed.check.fix;
     Err(fault)
+}
+
+/// States the visitors and the port of a new entry. By default, they are those of the one that it
+/// replaces, so that an omitted option opens nothing.
+async fn complete(ctx: &ServiceCtx, gate: &mut Gate, replaced: Option<&Gate>) -> Result<(), Fault> {
+    if gate.stated_access().is_none() {
+        gate.set_access(replaced.map_or(GateAccess::WhileWide, Gate::access));
+    }
+    if let Some(port) = gate.port().or(replaced.and_then(Gate::port)) {
+        gate.set_port(port);
+    }
+
+    let entry = match ctx.tunnels.admit_entry(gate).await {
+        Ok(entry) => entry,
+        Err(Refusal::Denied(cause)) => return Err(Fault::new(Code::Denied, cause)),
+        // The entry waits for its spec.
+        Err(_) => return Ok(()),
+    };
+    let mut port = entry.port;
+    if port.is_none()
+        && let Ok(service) = ctx
+            .handle
+            .ask(move |core| core.subscribe(&entry.app))
+            .await?
+    {
+        service.wait(REPLICA_WAIT).await;
+        let replicas = Arc::clone(&service.watch().borrow().replicas);
+        let ports = replicas.iter().flat_map(|replica| &replica.first_ports);
+        let only = only_port(gate, &ports.copied().collect());
+        port = only.map_err(|refusal| invalid(refusal.to_string()))?;
+    }
+
+    if let Some(port) = port {
+        gate.set_port(port);
+    }
+    Ok(())
 }
 
 /// Errors: no entry with this URL was added.

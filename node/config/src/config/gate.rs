@@ -17,7 +17,9 @@ use super::Block;
 /// The options of an `https` entry, named like the flags of `gateway add`.
 const TLS_OPTIONS: &str = "cert, cert-key, acme-contact, acme-cache, acme-directory, acme-root";
 /// Those of `http` and `https`. Spaces separate the values of a list.
-const WEB_OPTIONS: &str = "redirect-from, trusted-proxy, dns, with";
+const WEB_OPTIONS: &str = "redirect-from, trusted-proxy, dns, with, login";
+/// Those of all entries.
+const OPTIONS: &str = "port, public";
 /// Maximum values of a list.
 const LIST_MAX: usize = 32;
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b'&').add(b',').add(b' ');
@@ -45,6 +47,17 @@ pub struct GateUrl {
     /// The prefix of its requests, such as `/api`. Empty for all.
     pub path: String,
     pub listen: SocketAddr,
+}
+
+/// The visitors that an entry serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GateAccess {
+    /// `public=off`: all, but none while the audience of the service is narrow.
+    WhileWide,
+    /// All, whatever the audience.
+    Public,
+    /// `login=on`: those with a login.
+    Login,
 }
 
 /// The protocol that a gateway reads.
@@ -75,9 +88,10 @@ impl FromStr for Gate {
                 GateScheme::Http => is_among(WEB_OPTIONS),
                 GateScheme::Tcp | GateScheme::Tls => false,
             };
-            if !is_known {
+            if !is_known && !is_among(OPTIONS) {
                 return Err(format!(
-                    "{option:?}: http has {WEB_OPTIONS}; only https has {TLS_OPTIONS}"
+                    "{option:?}: all entries have {OPTIONS}; http has {WEB_OPTIONS}; only https \
+                     has {TLS_OPTIONS}"
                 ));
             }
             let value = percent_decode_str(value).decode_utf8_lossy();
@@ -114,7 +128,71 @@ impl Gate {
         self.options.contains_key("dns")
     }
 
+    /// The port of the service, if the setting states it.
+    pub fn port(&self) -> Option<u16> {
+        self.options.get("port")?.parse().ok()
+    }
+
+    pub fn set_port(&mut self, port: u16) {
+        self.options.insert("port".to_owned(), port.to_string());
+    }
+
+    /// An entry that states nothing is public.
+    pub fn access(&self) -> GateAccess {
+        self.stated_access().unwrap_or(GateAccess::Public)
+    }
+
+    pub fn stated_access(&self) -> Option<GateAccess> {
+        if self.options.contains_key("login") {
+            return Some(GateAccess::Login);
+        }
+        Some(match self.options.get("public")?.as_str() {
+            "on" => GateAccess::Public,
+            _ => GateAccess::WhileWide,
+        })
+    }
+
+    /// Call it for an entry that states none.
+    pub fn set_access(&mut self, access: GateAccess) {
+        let (name, value) = match access {
+            GateAccess::WhileWide => ("public", "off"),
+            GateAccess::Public => ("public", "on"),
+            GateAccess::Login => ("login", "on"),
+        };
+        self.options.insert(name.to_owned(), value.to_owned());
+    }
+
+    fn check_access(&self) -> Result<(), String> {
+        let url = &self.url;
+        for (name, value) in &self.options {
+            let expected = match name.as_str() {
+                "port" if self.port().is_none() => "a number up to 65535",
+                "public" if !matches!(value.as_str(), "on" | "off") => "on or off",
+                "login" if value != "on" => "on",
+                _ => continue,
+            };
+            return Err(format!("{name}: {value:?} is not {expected}"));
+        }
+
+        if self.access() != GateAccess::Login {
+            Ok(())
+        } else if self.options.contains_key("public") {
+            Err("login and public exclude each other".to_owned())
+        } else if url.scheme != GateScheme::Https && !url.is_local() {
+            Err(format!(
+                "a login needs https or the host localhost, because {url} would show its cookies"
+            ))
+        } else if url.host.starts_with('*') {
+            Err(format!(
+                "a login belongs to one host; add an entry for each host of {url}"
+            ))
+        } else {
+            Ok(())
+        }
+    }
+
     fn check(&self) -> Result<(), String> {
+        self.check_access()?;
         let check_list = |name: &str, expected: &str, is_valid: &dyn Fn(&str) -> bool| match self
             .list(name)
             .find(|value| !is_valid(value))
@@ -251,6 +329,9 @@ mod tests {
             "kv=https://a:8?cert=/A%26&cert-key=B",
             "kv=http://*.a:8/Api/v1?trusted-proxy=10.0.0.0/8%20::1",
             "kv=https://a?dns=on&redirect-from=www.a",
+            "kv=127.0.0.1:80?port=5432&public=off",
+            "kv=https://a?login=on&port=0",
+            "kv=http://localhost?login=on",
         ] {
             assert_eq!(normal(same).unwrap(), same);
         }
@@ -258,7 +339,10 @@ mod tests {
         let wrong = "kv kv=80 k!=127.0.0.1:80 kv=ftp://a kv=http:// kv=tls://a/b kv=http://a:0 \
                      kv=https://a?cert=b kv=https://a?b=c kv=tls://a?acme-root=b kv=http://a/../b \
                      kv=http://a.*.b kv=http://a.opus?dns=on kv=http://a?with=b \
-                     kv=http://a?redirect-from=a kv=http://a?trusted-proxy=b";
+                     kv=http://a?redirect-from=a kv=http://a?trusted-proxy=b kv=tls://a?port= \
+                     kv=tls://a?port=65536 kv=http://a?public=no kv=http://a?login=on \
+                     kv=https://a?login=off kv=https://a?login=on&public=on kv=tls://a?login=on \
+                     kv=https://*.a?login=on kv=127.0.0.1:80?login=on";
         for text in wrong.split(' ') {
             assert!(normal(text).is_err(), "{text}");
         }

@@ -167,7 +167,8 @@ pub struct ServedPort {
     pub proto: Proto,
     /// The port on which the program listens, 1 to 65,535.
     pub port: u16,
-    /// Feature `ports`: the port that clients request, if it is not `port`.
+    /// Feature `ports`: the port that clients request; by default `port`. Gateways take the first
+    /// ports of all replicas without it for the same port of the service.
     #[serde(default, skip_serializing_if = "Option::is_none", rename = "as")]
     pub public: Option<u16>,
 }
@@ -178,7 +179,7 @@ impl ServedPort {
         Self {
             proto,
             port,
-            public: (public != port).then_some(public),
+            public: Some(public),
         }
     }
 
@@ -190,7 +191,11 @@ impl ServedPort {
 
 impl From<Port> for ServedPort {
     fn from(basic: Port) -> Self {
-        Self::new(basic.proto, basic.port, basic.port)
+        Self {
+            proto: basic.proto,
+            port: basic.port,
+            public: None,
+        }
     }
 }
 

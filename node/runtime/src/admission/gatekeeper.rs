@@ -202,7 +202,7 @@ impl SharedAdmission for Gatekeeper {
 }
 
 /// Passes the file's content to `restore`. Returns a warning if it was corrupt.
-fn load(
+pub(crate) fn load(
     dir: &StateDir,
     kind: &FileKind,
     restore: impl FnOnce(&[u8]) -> Result<(), Malformed>,

@@ -6,16 +6,13 @@ use opus_apps::AppRef;
 use opus_ipc::message::ServerHost;
 use opus_site::{
     AttachOptions, Role,
-    routes::{Exposure, NewReplica, Offer, Port, ReplicaReport},
+    routes::{Exposure, NewReplica, Offer, Port, ReplicaReport, Target},
 };
 
 use crate::runtime::{
     Handle,
     replicas::{NODE_CONN, SharedPort},
 };
-
-/// The port that clients request.
-const SERVICE_PORT: u16 = 80;
 
 /// An attachment as a replica. Dropping it detaches, and leaves its clients connected.
 #[derive(Debug)]
@@ -51,7 +48,7 @@ impl NodeReplica {
         let replica = NewReplica {
             overlay: answer.await??.overlay,
             att,
-            ports: vec![(port, SERVICE_PORT)],
+            ports: vec![(port, Target::HOSTED_PORT)],
             exposure: Exposure::Tested(None),
             leased: true,
             offer: Offer::default(),
@@ -59,7 +56,7 @@ impl NodeReplica {
         let shared = SharedPort {
             host: ServerHost::Local,
             port,
-            requested: SERVICE_PORT,
+            requested: Target::HOSTED_PORT,
             has_proxy_header: false,
             seen: Mutex::default(),
         };

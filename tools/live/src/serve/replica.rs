@@ -10,7 +10,7 @@ use opus_ipc::{
     Code,
     client::{Attachment, CallError, Client},
     message::{
-        AppReport, As, AttachParams, MemberEvent, MemberState, Proto, ServedPort, WorkReport,
+        AppReport, As, AttachParams, MemberEvent, MemberState, Port, Proto, ServedPort, WorkReport,
     },
 };
 use tokio::{
@@ -47,13 +47,19 @@ impl Reporter {
         permit: Option<Vec<u8>>,
     ) -> Self {
         let mut params = AttachParams::new(identity.event.web(), As::Replica);
-        params.ports = vec![ServedPort::new(Proto::Tcp, port, port)];
+        params.ports = vec![
+            Port {
+                proto: Proto::Tcp,
+                port,
+            }
+            .into(),
+        ];
         params.permit = permit;
         if client.welcome().features.iter().any(|it| it == "routes") {
             (params.capacity, params.url) = (Some(identity.up), url);
             let route = tunnel::port(identity.node.as_bytes());
             params.ports.push(ServedPort::new(Proto::Tcp, port, route));
-            params.ports.dedup();
+            params.ports.dedup_by_key(|port| port.requested());
         }
         Self { client, params }
     }

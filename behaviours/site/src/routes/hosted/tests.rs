@@ -94,3 +94,25 @@ fn chooses_the_least_busy_untried_replica_with_the_port() {
         assert_eq!(choice.map(|it| (it.att, it.is_last)), expected, "{secs} s");
     }
 }
+
+#[test]
+fn numbered_port_and_own_port_reach_different_replicas() {
+    let mut hosted = HostedReplicas::default();
+    for (att, port, requested) in [(1, 5_000, 5_000), (2, 4_711, Target::OWN_PORT), (3, 9, 9)] {
+        hosted.insert(NewReplica {
+            overlay: SERVICE,
+            att,
+            ports: vec![(Port::from(port), requested)],
+            exposure: Exposure::Untested(Vec::new()),
+            leased: false,
+            offer: Offer::default(),
+        });
+    }
+
+    for (port, att) in [(5_000, 1), (Target::OWN_PORT, 2), (4_711, 2), (9, 3)] {
+        let choice = hosted.choose(Time::ZERO, Target::tcp(SERVICE, port), &[], |_| 0);
+        assert_eq!(choice.map(|one| (one.att, one.is_last)), Ok((att, true)));
+    }
+    let replicas: Vec<_> = hosted.serving.values().collect();
+    assert_eq!(first_ports(&replicas), [5_000, Target::OWN_PORT]);
+}

@@ -13,7 +13,7 @@ use opus_ipc::{
     serve::Conn,
 };
 use opus_runtime::{replicas::SharedPort, tunnel::probe};
-use opus_site::routes::{Exposure, NewReplica, Offer, Port, ReplicaReport};
+use opus_site::routes::{Exposure, NewReplica, Offer, Port, ReplicaReport, Target};
 use opus_transport::task::lock;
 
 use crate::service::{attachments::Attachments, ctx::ServiceCtx, request_counts::RequestCounts};
@@ -62,6 +62,11 @@ pub(in crate::service) async fn serve(
             seen: Mutex::default(),
         });
     let shared = shared.collect();
+    if let Some((port, requested)) = ports.iter_mut().find(|(port, _)| !port.udp)
+        && !is_numbered(params, *port)
+    {
+        *requested = Target::OWN_PORT;
+    }
     let replica = NewReplica {
         overlay,
         att,
@@ -80,6 +85,13 @@ pub(in crate::service) async fn serve(
         let is_quiet = params.quiet || params.proxy_protocol;
         opus_transport::task::spawn(probe(ctx.handle.clone(), att, is_quiet, is_kept));
     }
+}
+
+/// Whether the program states the number under which clients request this TCP port.
+fn is_numbered(params: &AttachParams, port: Port) -> bool {
+    let is_it = |served: &&ServedPort| served.proto == Proto::Tcp && served.port == port.port;
+    let served = params.ports.iter().find(is_it);
+    served.is_some_and(|served| served.public.is_some())
 }
 
 /// A component's size is its slots, and it must not direct clients to another host in this node's
