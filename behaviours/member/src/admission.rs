@@ -1,6 +1,7 @@
 //! One node's membership, and its decisions about peers.
 
 mod doubt;
+mod logins;
 mod statements;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -12,6 +12,7 @@
 //! All members also hold the *roster*: signed [`Statement`]s that name, renew and expel machines.
 //! It only grows, so any two copies merge. [`RosterGossip`] spreads it, and finds out on demand
 //! which machines are online. A stored charter may list expelled nodes too, and they stay so.
+//! The roster also carries the logins of browsers at gateways, on which [`LoginBook`] decides.
 //!
 //! Source: `docs/security.md`, "Closed networks", and `docs/internals/roster.md`.
 
@@ -21,6 +22,7 @@ mod admission;
 mod charter;
 mod gossip;
 mod guests;
+mod logins;
 mod machines;
 pub mod names;
 mod roster;
@@ -34,6 +36,10 @@ pub use self::{
     charter::{ClosedNetwork, NetworkKey},
     gossip::{RosterCommand, RosterGossip, RosterMessage, SharedAdmission},
     guests::{ADMITTED_MAX, Admitted, GuestList, Invitation, InviteError, Ticket},
+    logins::{
+        BelievedDoor, DoorId, LinkError, LoginBook, LoginLink, LoginRecord, LoginToken, TokenHash,
+        VisitorError,
+    },
     machines::{MachineRecord, MachineState},
     roster::{EXPULSIONS_MAX, StatementError},
     statement::{SelfDescription, Statement},

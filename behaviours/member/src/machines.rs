@@ -111,7 +111,7 @@ pub(crate) fn record(
     let contact_s = roster.contacts().get(&node).copied();
     let signed = roster
         .about(node)
-        .filter(|statement| !matches!(statement.claim, Claim::Seen(_)));
+        .filter(|statement| !matches!(statement.claim, Claim::Seen(_) | Claim::Login(_)));
     MachineRecord {
         node,
         state,

@@ -117,8 +117,13 @@ impl SignedRoster {
 
         // These rest on the replaced statement, and must stay behind its successor.
         if replaced.is_some() && key.kind < ClaimKind::Profile {
-            for kind in [ClaimKind::Profile, ClaimKind::Seen] {
-                if let Some(entry) = self.remove(StatementKey::plain(key.node, kind)) {
+            let kinds = ClaimKind::Profile..=ClaimKind::Login;
+            let keys = self.about(key.node).map(Statement::key);
+            for key in keys
+                .filter(|key| kinds.contains(&key.kind))
+                .collect::<Vec<_>>()
+            {
+                if let Some(entry) = self.remove(key) {
                     self.append(entry.statement, entry.from);
                 }
             }

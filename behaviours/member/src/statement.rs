@@ -8,6 +8,7 @@ use serde_bytes::ByteArray;
 
 use crate::{
     charter::{ClosedNetwork, NetworkKey},
+    logins::LoginRecord,
     names,
 };
 
@@ -58,6 +59,9 @@ pub(crate) enum Claim {
     /// By any member, unsigned: it was last connected to the node at this time.
     #[serde(rename = "s")]
     Seen(u64),
+    /// By the node, a gateway.
+    #[serde(rename = "login")]
+    Login(LoginRecord),
     /// By the network key.
     #[serde(rename = "r")]
     Renamed(String, u64),
@@ -90,6 +94,7 @@ pub(crate) enum ClaimKind {
     CodeEnded,
     Profile,
     Seen,
+    Login,
     Renamed,
     Forgotten,
     Expelled,
@@ -100,7 +105,7 @@ pub(crate) enum ClaimKind {
 pub(crate) struct StatementKey {
     pub(crate) node: NodeId,
     pub(crate) kind: ClaimKind,
-    /// The inviter or the code; otherwise zero.
+    /// The inviter, the code or the slot; otherwise zero.
     pub(crate) detail: [u8; 32],
 }
 
@@ -152,7 +157,7 @@ impl Statement {
                 return self.signature.is_none();
             }
             Claim::Invited { inviter, .. } => inviter.0,
-            Claim::CodeEnded(_) | Claim::Profile(..) => self.node.0,
+            Claim::CodeEnded(_) | Claim::Profile(..) | Claim::Login(_) => self.node.0,
             Claim::Renamed(..) | Claim::Forgotten(_) | Claim::Expelled => network.key,
         };
 
@@ -185,6 +190,7 @@ impl Statement {
             Claim::Inviter(_)
             | Claim::Certificate(_)
             | Claim::Seen(_)
+            | Claim::Login(_)
             | Claim::Forgotten(_)
             | Claim::Expelled => true,
         };
@@ -201,6 +207,7 @@ impl Statement {
             Claim::CodeEnded(code) => (ClaimKind::CodeEnded, blake3::hash(code.as_bytes()).into()),
             Claim::Profile(..) => (ClaimKind::Profile, [0; 32]),
             Claim::Seen(_) => (ClaimKind::Seen, [0; 32]),
+            Claim::Login(record) => (ClaimKind::Login, record.detail()),
             Claim::Renamed(..) => (ClaimKind::Renamed, [0; 32]),
             Claim::Forgotten(_) => (ClaimKind::Forgotten, [0; 32]),
             Claim::Expelled => (ClaimKind::Expelled, [0; 32]),
@@ -218,6 +225,7 @@ impl Statement {
             Claim::Invited { at_s, .. }
             | Claim::Profile(_, at_s)
             | Claim::Seen(at_s)
+            | Claim::Login(LoginRecord { at_s, .. })
             | Claim::Renamed(_, at_s)
             | Claim::Forgotten(at_s) => at_s,
             Claim::Inviter(_) | Claim::Certificate(_) | Claim::CodeEnded(_) | Claim::Expelled => 0,

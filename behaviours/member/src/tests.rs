@@ -71,6 +71,18 @@ fn member(number: u8, at: &mut TestNode) -> TestNode {
     node
 }
 
+/// The first record of a gateway: a link for the visitor Ann.
+fn login(at_s: u64) -> LoginRecord {
+    let door = BelievedDoor {
+        id: DoorId::new(&"wiki".parse().unwrap(), 80, "a.test", ""),
+        signers: [].into(),
+    };
+    let link = LoginToken::new([1; 32]).as_link(door.id);
+    let mut book = LoginBook::new(id(1), []);
+    book.invite(at_s, &door, "Ann", link, EXPIRY).unwrap();
+    book.take_written().remove(0)
+}
+
 fn restarted(old: &TestNode, number: u8, ticket: Option<Ticket>) -> TestNode {
     let mut new = node(number, ticket);
     new.1.restore(&old.1.encode()).unwrap();

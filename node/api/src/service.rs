@@ -72,6 +72,7 @@ mod state;
 mod status;
 mod trees;
 mod usage;
+mod visitors;
 
 /// The service of one node. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -329,6 +330,9 @@ async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
         Request::StateExport(params, reply) => reply.end(program.export(params).await),
         Request::StatePrepare(params, reply) => reply.end(program.prepare(params).await),
         Request::StateLoad(params, reply) => reply.end(program.load(params).await),
+        Request::GatewayInvite(params, reply) => reply.end(visitors::invite(ctx, params).await),
+        Request::GatewayVisitors(params, reply) => reply.end(visitors::list(ctx, params).await),
+        Request::GatewayRevoke(params, reply) => reply.end(visitors::revoke(ctx, params).await),
         Request::FramesSend(..)
         | Request::BeginFile(..)
         | Request::FramesFlush(..)

@@ -1,5 +1,7 @@
 //! `gateway`: lists, adds and removes the entries through which clients reach services.
 
+mod visitors;
+
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use opus_apps::{PeerName, pasted};
@@ -12,6 +14,7 @@ use opus_tls::AcmeOptions;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
+use self::visitors::VisitorCommand;
 use super::{
     args::Global,
     connect::connect,
@@ -41,6 +44,8 @@ enum GatewayCommand {
         #[arg(value_parser = pasted::parse::<GateUrl>)]
         url: GateUrl,
     },
+    #[command(flatten)]
+    Visitor(VisitorCommand),
 }
 
 #[derive(Debug, clap::Args)]
@@ -104,13 +109,16 @@ pub(super) async fn gateway(
                 )
             }
             GatewayCommand::Remove { url } => ("gateway.remove", url.to_string()),
+            GatewayCommand::Visitor(command) => {
+                return visitors::run(&client, command, output).await;
+            }
         };
         let values = BTreeMap::from([(key.to_owned(), value)]);
         client.call(&NodeLimitSet { values }).await?;
     }
     let added = match &args.command {
         Some(GatewayCommand::Add(new)) => Some(new),
-        Some(GatewayCommand::Remove { .. }) | None => None,
+        Some(GatewayCommand::Remove { .. } | GatewayCommand::Visitor(_)) | None => None,
     };
 
     let checks = settled_checks(&client, added.map(|new| &new.url), deadline).await?;

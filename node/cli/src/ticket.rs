@@ -142,7 +142,7 @@ pub(super) fn draw(client: &Client) -> Result<Ticket, Failure> {
 }
 
 /// Reads a time such as `7d` or `90 min`, as seconds.
-fn parse_lifetime(text: &str) -> Result<u64, &'static str> {
+pub(super) fn parse_lifetime(text: &str) -> Result<u64, &'static str> {
     // In lower case, `M` is a minute and not a month.
     let lifetime = humantime::parse_duration(&text.to_ascii_lowercase());
     match lifetime.map(|lifetime| lifetime.as_secs()) {

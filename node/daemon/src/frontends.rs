@@ -83,7 +83,7 @@ pub(super) async fn open(
     dir: &StateDir,
     tunnels: Tunnels,
 ) -> Result<Frontends, RunError> {
-    if let Some(warning) = tunnels.open_entries(dir)? {
+    if let Some(warning) = tunnels.open_entries(dir, &settings.current().network)? {
         tracing::warn!("{warning}");
     }
     tunnel::raise_file_limit();

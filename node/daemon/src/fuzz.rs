@@ -1,5 +1,7 @@
-//! Fuzz targets for the daemon's listeners, invitation codes, the rules of sites and exports.
-//! `testnet/fuzz` runs them.
+//! Fuzz targets for the daemon's listeners, invitation codes, logins, the rules of sites and
+//! exports. `testnet/fuzz` runs them.
+
+mod logins;
 
 use hyper::header::{HeaderName, HeaderValue};
 use opus_content::rules::{HeaderRules, Redirects, Visited};
@@ -11,6 +13,8 @@ type Target = (&'static str, fn(&[u8]) -> bool);
 pub const TARGETS: &[Target] = &[
     ("dns_query", opus_gateway::names::fuzz::query),
     ("invite_code", crate::invite::fuzz::code),
+    ("login_records", logins::records),
+    ("login_request", opus_gateway::login::fuzz::request),
     ("page_request", crate::fuzz_request),
     ("site_headers", site_headers),
     ("site_redirects", site_redirects),

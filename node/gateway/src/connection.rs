@@ -20,7 +20,7 @@ use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
     sync::Semaphore,
-    time::timeout,
+    time::{sleep, timeout},
 };
 use tokio_rustls::{
     StartHandshake,
@@ -31,7 +31,7 @@ use super::{
     host::{VirtualHost, VirtualHosts},
     replicas::{BUFFER_MAX, Pool},
     upstream::ServiceView,
-    visitor::Visitor,
+    visitor::{AcceptedWebsocket, Visitor},
 };
 
 /// Timeout for the first byte, and for each half of a TLS handshake.
@@ -177,7 +177,11 @@ async fn serve_http(
     };
     opus_http::serve(stream, terms, Arc::clone(visitor)).await?;
 
-    let Some([near, far]) = lock(&visitor.websocket).take() else {
+    let Some(AcceptedWebsocket {
+        ends: [near, far],
+        cookie,
+    }) = lock(&visitor.websocket).take()
+    else {
         return Ok(());
     };
     let (near, far) = tokio::try_join!(near, far).map_err(io::Error::other)?;
@@ -185,10 +189,18 @@ async fn serve_http(
     let (gate, app) = lock(&visitor.latest)
         .clone()
         .ok_or(io::ErrorKind::NotFound)?;
-    super::until_ended(
-        tunnels,
-        &gate,
-        tunnels.carry_streams(near, far, Some(app)).boxed(),
-    )
-    .await
+    let carried = tunnels.carry_streams(near, far, Some(app)).boxed();
+    let Some(cookie) = cookie else {
+        return super::until_ended(tunnels, &gate, carried).await;
+    };
+
+    let revoked = async {
+        while visitor.has_login(&gate, cookie) {
+            sleep(TERMS.tick).await;
+        }
+    };
+    tokio::select! {
+        result = super::until_ended(tunnels, &gate, carried) => result,
+        () = revoked => Err(io::Error::other("the login has ended")),
+    }
 }

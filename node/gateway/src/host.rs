@@ -9,7 +9,7 @@ use std::{
 };
 
 use opus_apps::PeerName;
-use opus_config::{Block, Gate, GateScheme};
+use opus_config::{Block, Gate, GateAccess, GateScheme};
 use opus_core::NodeId;
 use opus_tls::{AcmeOptions, Certificate, SharedChallenge};
 use opus_transport::task::lock;
@@ -36,6 +36,7 @@ pub struct VirtualHost {
     pub upstream: Upstream,
     /// The other gateways of the name.
     pub(super) peers: Vec<NodeId>,
+    pub(super) has_login: bool,
     proxies: Vec<Block>,
     /// The time and the cause if the latest request has found no replica.
     pub(super) unserved: Mutex<Option<(Instant, String)>>,
@@ -54,6 +55,7 @@ impl VirtualHost {
                 .flat_map(str::parse)
                 .map(|PeerName(node)| node)
                 .collect(),
+            has_login: gate.access() == GateAccess::Login,
             proxies: gate.list("trusted-proxy").flat_map(str::parse).collect(),
             unserved: Mutex::default(),
             gate: Arc::new(gate),

@@ -13,6 +13,7 @@
 mod connection;
 mod groups;
 mod host;
+pub mod login;
 mod mirror;
 pub mod names;
 mod proxy;

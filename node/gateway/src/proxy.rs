@@ -20,9 +20,10 @@ use opus_web::{Body, DrainedBody, full};
 
 use super::{
     host::VirtualHost,
+    login::{Login, strip_cookies},
     replicas::{Attempts, header_of},
     upstream::ServerView,
-    visitor::{Visitor, page},
+    visitor::{AcceptedWebsocket, Visitor, page},
 };
 
 /// Attempts for a `GET` or `HEAD`. More would let one request crash all replicas.
@@ -40,6 +41,7 @@ pub(super) async fn pass(
     host: &VirtualHost,
     server: &ServerView,
     request: Request<DrainedBody>,
+    login: Option<Login>,
 ) -> io::Result<Response<Body>> {
     let (service, is_hosted) = (&*server.service, server.is_hosted);
     let port = host.upstream.port(server).await?;
@@ -55,6 +57,11 @@ pub(super) async fn pass(
     );
     let near = head.extensions.remove().filter(|_| is_websocket);
     add_forwarded(&mut head.headers, ip, visitor.is_tls);
+    strip_cookies(&mut head.headers);
+    let cookie = login.as_ref().map(|login| login.cookie);
+    if let Some(login) = login {
+        head.headers.insert("opus-visitor", login.name);
+    }
     choose_version(&mut head, is_hosted);
 
     service.count(1);
@@ -79,7 +86,10 @@ pub(super) async fn pass(
 
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let near = near.ok_or(ErrorKind::InvalidData)?;
-        *lock(&visitor.websocket) = Some([near, hyper::upgrade::on(&mut response)]);
+        *lock(&visitor.websocket) = Some(AcceptedWebsocket {
+            ends: [near, hyper::upgrade::on(&mut response)],
+            cookie,
+        });
     }
     filter_headers(response.headers_mut(), &[]);
     *response.version_mut() = Version::HTTP_11;

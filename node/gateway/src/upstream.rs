@@ -11,15 +11,16 @@ use std::{
 };
 
 use opus_apps::{AppRef, ContentKind};
-use opus_config::{Gate, GateScheme};
+use opus_config::{Gate, GateAccess, GateScheme};
 use opus_core::OverlayId;
 use opus_places::{Claimant, HeldPlace, Places};
-use opus_runtime::{Core, Subscription};
+use opus_runtime::{Core, Subscription, tunnel::EntryService};
 use opus_site::Refusal;
 use opus_transport::task::lock;
 use tokio::time::sleep;
 
 use super::{
+    login::LoginTable,
     mirror::{Mirrors, SiteMirror, SiteTerms},
     replicas::ReplicaLinks,
 };
@@ -35,6 +36,8 @@ pub struct Upstream {
     /// `None` for an entry that does not read HTTP.
     mirrors: Option<Mirrors>,
     view: Mutex<Option<ServiceView>>,
+    /// `None` without a login, and while the entry cannot serve.
+    logins: Mutex<Option<Arc<LoginTable>>>,
     /// Whether the last view was denied.
     is_denied: AtomicBool,
     /// The site whose mirror must stay on disk.
@@ -74,6 +77,7 @@ impl Upstream {
             links: ReplicaLinks::new(gate.app.clone(), mirrors.tunnels.clone()),
             mirrors: (gate.url.scheme != GateScheme::Tls).then(|| mirrors.clone()),
             view: Mutex::default(),
+            logins: Mutex::default(),
             is_denied: false.into(),
             mirrored: Mutex::default(),
             turns: Places::default(),
@@ -98,9 +102,16 @@ impl Upstream {
         match &view {
             Ok(ServiceView::Site(mirror)) => *lock(&self.mirrored) = Some(mirror.overlay()),
             Ok(ServiceView::Server(_)) | Err(Refusal::Draining) => {}
-            Err(_) => *lock(&self.mirrored) = None,
+            Err(_) => {
+                *lock(&self.mirrored) = None;
+                *lock(&self.logins) = None;
+            }
         }
         view
+    }
+
+    pub(super) fn logins(&self) -> Option<Arc<LoginTable>> {
+        lock(&self.logins).clone()
     }
 
     /// Whether the rules forbid the entry to serve.
@@ -141,6 +152,12 @@ impl Upstream {
         self.turns.add(claimant)
     }
 
+    async fn read_logins(&self, entry: EntryService) -> Option<LoginTable> {
+        let (url, tunnels) = (&self.gate.url, &self.links.tunnels);
+        let door = tunnels.login_door(url, entry.app, entry.overlay, entry.port?);
+        Some(LoginTable::new(door.await.ok()?, url))
+    }
+
     async fn read_view(&self) -> Result<ServiceView, Refusal> {
         let (app, tunnels) = (self.links.app.clone(), &self.links.tunnels);
         let known = tunnels
@@ -151,7 +168,11 @@ impl Upstream {
             site,
             has_fallback,
         } = known.await.map_err(|_| Refusal::Draining)??;
-        tunnels.admit_entry(&self.gate).await?;
+        let entry = tunnels.admit_entry(&self.gate).await?;
+        if self.gate.access() == GateAccess::Login {
+            let table = self.read_logins(entry).await;
+            *lock(&self.logins) = table.map(Arc::new);
+        }
 
         let Some((terms, mirrors)) = site.zip(self.mirrors.as_ref()) else {
             lock(&self.mirrored).take_if(|_| !has_fallback);

@@ -20,7 +20,7 @@ use opus_config::{Gate, GateScheme, GateUrl};
 use opus_core::OverlayId;
 use opus_http::{Pressure, Responder};
 use opus_places::{Claimant, ClientPermit};
-use opus_runtime::tunnel::{ClientObserver, Tunnels};
+use opus_runtime::tunnel::{ClientObserver, TokenHash, Tunnels};
 use opus_transport::{
     task::lock,
     traffic::{Payload, SendReason},
@@ -33,6 +33,7 @@ use tokio::{
 
 use super::{
     host::{VirtualHost, VirtualHosts, covers_path},
+    login::{self, Login},
     proxy,
     replicas::{Pool, header_of},
     upstream::ServiceView,
@@ -58,14 +59,22 @@ pub(super) struct Visitor {
     pub(super) exchanges: Mutex<Vec<Weak<LongExchange>>>,
     /// Whether only the end of the connection ends the response, as in HTTP/1.0.
     pub(super) is_unframed: AtomicBool,
-    /// The visitor's and the replica's end of an accepted websocket.
-    pub(super) websocket: Mutex<Option<[OnUpgrade; 2]>>,
+    pub(super) websocket: Mutex<Option<AcceptedWebsocket>>,
+}
+
+pub(super) struct AcceptedWebsocket {
+    /// The visitor's and the replica's end.
+    pub(super) ends: [OnUpgrade; 2],
+    /// The cookie of its login.
+    pub(super) cookie: Option<TokenHash>,
 }
 
 /// A request that needs buffers or a replica. With HTTP/2, each further one counts as a client.
 pub(super) struct LongExchange {
     gate: Arc<Gate>,
     view: ServiceView,
+    /// The cookie of its login.
+    cookie: Option<TokenHash>,
     _own_place: Option<OwnedSemaphorePermit>,
     permit: Option<ClientPermit>,
 }
@@ -115,6 +124,9 @@ impl Responder for Visitor {
                 .is_some_and(ClientPermit::is_displaced)
                 || matches!(&exchange.view, ServiceView::Site(mirror) if mirror.is_closed())
                 || super::has_ended(&self.tunnels, &exchange.gate)
+                || exchange
+                    .cookie
+                    .is_some_and(|cookie| !self.has_login(&exchange.gate, cookie))
         };
 
         if lock(&self.exchanges)
@@ -135,6 +147,13 @@ impl Visitor {
     /// Records the entry and the service that the connection carries from now on.
     pub(super) fn enter(&self, host: &VirtualHost, service: OverlayId) {
         *lock(&self.latest) = Some((Arc::clone(&host.gate), service));
+    }
+
+    /// Whether a login is still valid. The entry may have got other options in the meantime.
+    pub(super) fn has_login(&self, gate: &Gate, cookie: TokenHash) -> bool {
+        let host = self.find(|host| host.gate.url == gate.url && !host.is_alias());
+        let table = host.and_then(|host| host.upstream.logins());
+        table.is_some_and(|table| table.has(cookie))
     }
 
     fn service(&self) -> Option<OverlayId> {
@@ -187,7 +206,32 @@ impl Visitor {
             return redirect(url, name, &head);
         }
 
-        let served = self.serve(&host, head, body).await;
+        if !host.has_login {
+            return self
+                .serve(&host, Request::from_parts(head, body), None)
+                .await;
+        }
+        let is_tls = self.is_tls || self.has_tls_proxy(&host, &head);
+        let login = match login::check(&host, &head, is_tls) {
+            Some(login) => login,
+            None => match Box::pin(login::answer(&host, &head, is_tls)).await {
+                Ok(login) => login,
+                Err(page) => return *page,
+            },
+        };
+        let request = Request::from_parts(head, body);
+        let mut response = self.serve(&host, request, Some(login)).await;
+        login::make_private(response.headers_mut());
+        response
+    }
+
+    async fn serve(
+        &self,
+        host: &VirtualHost,
+        request: Request<DrainedBody>,
+        login: Option<Login>,
+    ) -> Response<Body> {
+        let served = self.try_serve(host, request, login).await;
         *lock(&host.unserved) = served
             .as_ref()
             .err()
@@ -199,32 +243,33 @@ impl Visitor {
         })
     }
 
-    async fn serve(
+    async fn try_serve(
         &self,
         host: &VirtualHost,
-        head: Parts,
-        body: DrainedBody,
+        request: Request<DrainedBody>,
+        login: Option<Login>,
     ) -> io::Result<Response<Body>> {
+        let cookie = login.as_ref().map(|login| login.cookie);
         let view = host.upstream.view().await?;
         self.enter(host, view.overlay());
 
         let (response, exchange) = match &view {
             ServiceView::Site(mirror) => {
+                // The body is drained when it is dropped.
+                let (head, _body) = request.into_parts();
                 let is_tls = self.is_tls || self.has_tls_proxy(host, &head);
                 let response = mirror.respond(&head, is_tls).await?;
                 if !opus_web::is_streamed(&response) {
                     return Ok(response);
                 }
-                (response, Box::pin(self.begin_exchange(host, &view)).await)
+                (
+                    response,
+                    Box::pin(self.begin_exchange(host, &view, cookie)).await,
+                )
             }
             ServiceView::Server(server) => {
-                let exchange = Box::pin(self.begin_exchange(host, &view)).await;
-                let passed = Box::pin(proxy::pass(
-                    self,
-                    host,
-                    server,
-                    Request::from_parts(head, body),
-                ));
+                let exchange = Box::pin(self.begin_exchange(host, &view, cookie)).await;
+                let passed = Box::pin(proxy::pass(self, host, server, request, login));
                 (passed.await?, exchange)
             }
         };
@@ -240,7 +285,12 @@ impl Visitor {
                 .is_some_and(|scheme| scheme == "https")
     }
 
-    async fn begin_exchange(&self, host: &VirtualHost, view: &ServiceView) -> Arc<LongExchange> {
+    async fn begin_exchange(
+        &self,
+        host: &VirtualHost,
+        view: &ServiceView,
+        cookie: Option<TokenHash>,
+    ) -> Arc<LongExchange> {
         let claimant = Claimant::visitor(self.address.ip());
         let (own_place, permit) = tokio::select! {
             biased;
@@ -251,6 +301,7 @@ impl Visitor {
         let exchange = Arc::new(LongExchange {
             gate: Arc::clone(&host.gate),
             view: view.clone(),
+            cookie,
             _own_place: own_place,
             permit,
         });

@@ -13,6 +13,7 @@ pub mod dicast;
 mod forward;
 pub mod frame;
 pub mod frames;
+pub mod gateways;
 pub mod lease;
 pub mod logs;
 pub mod machines;

@@ -15,7 +15,7 @@ use crate::message::*;
 pub const FEATURES: &[&str] = &[
     "last", "flush", "resume", "seq", "members", "to", "more", "keep", "standby", "ports", "names",
     "tunnel", "permit", "routes", "gaps", "forward", "shares", "private", "network", "content",
-    "survey", "relay", "refresh", "crowd", "state", "machines",
+    "survey", "relay", "refresh", "crowd", "state", "machines", "logins",
 ];
 
 /// The normative schema, which `ipc.schema` returns.
@@ -140,6 +140,11 @@ macro_rules! for_each_method {
             StateExport, "state.export", App, app, call, state::StateExport => state::StatePage;
             StatePrepare, "state.prepare", App, app, call, state::StatePrepare => Empty;
             StateLoad, "state.load", App, app, call, state::StateLoad => Empty;
+            GatewayInvite, "gateway.invite", Admin, none, call,
+                gateways::GatewayInvite => gateways::GatewayLink;
+            GatewayVisitors, "gateway.visitors", Admin, none, call,
+                gateways::GatewayVisitors => Vec<gateways::VisitorLine>;
+            GatewayRevoke, "gateway.revoke", Admin, none, call, gateways::GatewayRevoke => Empty;
         }
     };
 }
@@ -261,7 +266,10 @@ mod tests {
                 "share.stop",
                 "network.show",
                 "network.update",
-                "network.amend"
+                "network.amend",
+                "gateway.invite",
+                "gateway.visitors",
+                "gateway.revoke"
             ]
         );
     }

@@ -30,6 +30,7 @@ mod entry_file;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod fuzz;
 mod hosts;
+mod logins;
 mod mdns;
 mod muxer;
 mod probe;
@@ -54,6 +55,7 @@ use std::{
 
 use opus_core::{NodeId, OverlayId};
 use opus_ipc::tunnel::Tunnel;
+pub use opus_member::{LinkError, LoginToken, TokenHash};
 use opus_places::Claimant;
 pub use opus_places::ClientPermit;
 pub use opus_site::routes::{Target, Unreached};
@@ -69,12 +71,13 @@ use tokio::{
 pub use self::socket::has_left;
 use self::{
     clients::Clients, datagrams::Datagrams, dial::Outbound, end::End, entry_file::EntryFile,
-    proxy::proxy, sessions::Sessions, socket::MeteredClient,
+    logins::LoginCache, proxy::proxy, sessions::Sessions, socket::MeteredClient,
 };
 pub use self::{
     clients::{LimitWarning, raise_file_limit},
     entries::{EntryService, GateState, only_port},
     hosts::{connect_any, resolve_host},
+    logins::{LOGIN_PATH, LoginDoor, LoginError},
     probe::probe,
     proxy_header::PROXY_HEADER_LOCAL,
     reply_socket::{Asker, ReplySocket},
@@ -112,6 +115,7 @@ struct TunnelState {
     bad_name: LimitWarning,
     gateways: watch::Sender<Vec<GateState>>,
     entries: EntryFile,
+    logins: LoginCache,
 }
 
 /// The client of a connection, as far as its replica's node knows it.

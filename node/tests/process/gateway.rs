@@ -21,6 +21,7 @@ use super::{
 };
 
 mod dns;
+mod login;
 mod manners;
 mod mirror;
 mod ports;

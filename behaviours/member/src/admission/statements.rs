@@ -267,6 +267,7 @@ impl Admission {
             }
             Claim::CodeEnded(_) => self.roster.has(node, ClaimKind::Inviter),
             Claim::Profile(_, at_s) => self.roster.lists(node) && *at_s <= STATED_TIME_MAX_S,
+            Claim::Login(record) => self.roster.lists(node) && record.at_s <= STATED_TIME_MAX_S,
             Claim::Seen(at_s) => {
                 self.roster.lists(node) && *at_s <= now_s.saturating_add(CLOCK_LEAD_MAX_S)
             }
@@ -315,6 +316,7 @@ impl Admission {
             | Claim::CodeEnded(_)
             | Claim::Profile(..)
             | Claim::Seen(_)
+            | Claim::Login(_)
             | Claim::Renamed(..)
             | Claim::Forgotten(_) => {}
         }

@@ -76,6 +76,7 @@ fn claims_keep_their_golden_bytes() {
             Claim::CodeEnded(code()),
             Claim::Profile(description, 2),
             Claim::Seen(3),
+            Claim::Login(login(1)),
             Claim::Renamed("attic".to_owned(), 4),
             Claim::Forgotten(5),
             Claim::Expelled,

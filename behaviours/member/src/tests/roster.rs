@@ -358,3 +358,29 @@ fn upgraded_inviter_names_its_earlier_guests() {
     upgraded.1.describe(SelfDescription::default());
     assert_eq!(name(&upgraded, 2).unwrap(), "laptop");
 }
+
+#[test]
+fn logins_reach_new_members_and_end_with_an_expulsion() {
+    let mut host = inviter(1);
+    let mut gateway = named(2, "gateway", &mut host);
+    let record = login(1);
+    gateway.1.state_login(1, record.clone()).unwrap();
+    compare(&mut gateway, &mut host);
+
+    // The statement on which the record rests is replaced.
+    let claim = statement::Claim::Invited {
+        inviter: id(1),
+        name: None,
+        code: None,
+        at_s: 9,
+    };
+    let later = Statement::sign(key().network(), &[1; 32], id(2), claim);
+    host.1.accept(9, later, None).unwrap();
+    let mut late = named(3, "late", &mut host);
+
+    let signers = late.1.login_book().signers(record.door());
+    assert_eq!(signers, [(id(2), None)].into());
+    assert!(late.1.trusts_logins_of(id(2)));
+    state_expulsion(&mut late, 2);
+    assert!(!late.1.trusts_logins_of(id(2)));
+}

@@ -55,7 +55,15 @@ struct EntryTerms {
 
 impl Tunnels {
     /// Reads what the entries have stored. Returns a warning if that was corrupt.
-    pub fn open_entries(&self, dir: &StateDir) -> Result<Option<String>, StateError> {
+    pub fn open_entries(
+        &self,
+        dir: &StateDir,
+        network: &str,
+    ) -> Result<Option<String>, StateError> {
+        self.shared
+            .logins
+            .network
+            .get_or_init(|| network.to_owned());
         self.shared.entries.open(dir)
     }
 

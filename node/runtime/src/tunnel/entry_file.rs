@@ -8,6 +8,7 @@ use std::{
 
 use opus_config::state::{FileKind, StateDir, StateError};
 use opus_core::{Limits, OverlayId, codec};
+use opus_member::LoginRecord;
 use opus_transport::task::lock;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
@@ -42,6 +43,9 @@ pub(super) struct EntryFile {
 pub(super) struct StoredEntries {
     /// The service and the port of each entry whose setting has no port, by `APP=URL`.
     pub(super) ports: BTreeMap<String, (OverlayId, u16)>,
+    /// This node's records of logins in an open network.
+    #[serde(default)]
+    pub(super) logins: Vec<LoginRecord>,
 }
 
 impl EntryFile {

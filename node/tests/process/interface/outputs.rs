@@ -104,7 +104,13 @@ impl Outputs {
 
         let url = format!("http://localhost:{}", free_address().port());
         self.once("gateway add", &format!("api {url}")).await;
-        self.once("gateway add", &format!("api {url}/other")).await;
+        self.once("gateway add", &format!("api {url}/other --login --port 80"))
+            .await;
+        self.once("gateway invite", &format!("{url}/other --label ann"))
+            .await;
+        self.once("gateway visitors", &format!("{url}/other")).await;
+        self.once("gateway revoke", &format!("{url}/other ann"))
+            .await;
         self.once("gateway", "").await;
         self.once("gateway remove", &url).await;
     }
