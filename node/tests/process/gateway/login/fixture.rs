@@ -85,8 +85,8 @@ impl Gateway {
     /// Returns the path of a new link. `terms` follow `--label`.
     pub(super) async fn invite(&self, terms: &str) -> String {
         let url = self.url();
-        let line = format!("--socket n/s gateway invite {url} --label {terms}");
-        let document = self.home.json(&line).await;
+        let command = format!("--socket n/s gateway invite {url} --label {terms}");
+        let document = self.home.json(&command).await;
         let link = document["link"].as_str().unwrap();
         link.strip_prefix(&url).unwrap().to_owned()
     }
