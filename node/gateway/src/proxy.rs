@@ -72,7 +72,7 @@ pub(super) async fn pass(
     };
     let links = &host.upstream.links;
     let mut attempts = Attempts::new(links, service);
-    attempts.port = port;
+    attempts.port = Some(port);
     attempts.visitor = (!is_hosted).then_some((visitor.address, &visitor.pool));
     let mut response = match forward(attempts, head, body).await {
         Err(error) if error.kind() != ErrorKind::NotConnected => {

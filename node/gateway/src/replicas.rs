@@ -78,8 +78,8 @@ enum RequestSender {
 pub(super) struct Attempts<'a> {
     links: &'a ReplicaLinks,
     service: &'a Subscription,
-    /// The port of the service.
-    pub(super) port: u16,
+    /// The port of the service. A mirror verifies each piece, and takes any replica's first port.
+    pub(super) port: Option<u16>,
     /// The visitor's address and pool, unless the application is hosted.
     pub(super) visitor: Option<(SocketAddr, &'a Pool)>,
     /// The node for the next attempt, in place of a drawn one.
@@ -156,7 +156,7 @@ impl<'a> Attempts<'a> {
         Self {
             links,
             service,
-            port: Target::HOSTED_PORT,
+            port: None,
             visitor: None,
             preferred: None,
             tried: Vec::new(),
@@ -180,7 +180,10 @@ impl<'a> Attempts<'a> {
                 self.preferred.take().or_else(|| self.draw()),
             ),
         };
-        let target = Target::tcp(self.service.overlay, self.port);
+        let target = Target {
+            port: self.port,
+            ..Target::first_of(self.service.overlay)
+        };
         let fits = |node| drawn.is_none_or(|it| it == node) && !self.tried.contains(&node);
         let mut link = match pool.take(target, request.version(), fits) {
             Some(link) => link,

@@ -209,7 +209,7 @@ async fn private_site_reaches_only_its_hosts_and_permitted_clients() {
             .await
             .ends_with(b"one")
     );
-    let add = format!("--socket b/s gateway add site {}", free_address());
+    let add = format!("--socket b/s gateway add site {} --public", free_address());
     bench.fails(&add, 4, "permit").await;
     assert_eq!(
         bench.json(&format!("{add} --key owner.key")).await[0]["ok"],

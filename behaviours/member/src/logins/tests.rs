@@ -255,5 +255,5 @@ fn stored_records_keep_their_bytes() {
     );
 
     let bytes = codec::encode(&[east.take_written(), west.take_written()].concat());
-    assert_eq!(&blake3::hash(&bytes).to_hex()[..16], "HASH");
+    assert_eq!(&blake3::hash(&bytes).to_hex()[..16], "e0bce67c2a7f589c");
 }

@@ -371,7 +371,7 @@ fn logins_reach_new_members_and_end_with_an_expulsion() {
     let claim = statement::Claim::Invited {
         inviter: id(1),
         name: None,
-        code: None,
+        code: Some("0123456789ab".to_owned()),
         at_s: 9,
     };
     let later = Statement::sign(key().network(), &[1; 32], id(2), claim);

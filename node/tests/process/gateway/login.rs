@@ -253,7 +253,7 @@ async fn logins_end_when_their_gateway_leaves_the_audience() {
     east.answers(&bob, 200).await;
 
     let id = west.node.id().await;
-    east.run(&format!("app revoke web {id} --key owner.key"))
+    east.run(&format!("app revoke web --node {id} --key owner.key"))
         .await;
     east.answers(&bob, 401).await;
     assert_eq!(east.ask(&format!("GET /\n{ann}")).await.status, 401);

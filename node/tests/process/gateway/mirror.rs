@@ -153,7 +153,8 @@ async fn private_copy_is_not_offered_and_ends_with_its_permit() {
             "--socket a/s app permit site --node {gateway} --role connect --key owner.key"
         ))
         .await;
-    site.add(&format!("--permit {}", permit.trim())).await;
+    site.add(&format!("--public --permit {}", permit.trim()))
+        .await;
 
     let piece = opus_fetch::Digest::of(b"one");
     assert_has(&site.get(&format!("/.opus/piece/{piece}")).await, " 404 ");

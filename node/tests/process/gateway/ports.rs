@@ -8,11 +8,8 @@ use tokio::{
     net::TcpListener,
 };
 
-use super::{Pair, serve, web::ADD};
-use crate::{
-    bench::{Bench, assert_has, ends, free_address, new_client, until},
-    services::logged_address,
-};
+use super::{serve, web::ADD};
+use crate::bench::{Bench, assert_has, ends, free_address, new_client, until};
 
 /// A TLS hello for `site.test`, without anything else that a gateway could omit.
 fn hello() -> Vec<u8> {
@@ -85,19 +82,19 @@ async fn added_entries_never_lead_to_a_second_port() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn entry_without_a_port_gets_one_for_good() {
-    let mut pair = Pair::new().await;
-    let shop = serve(&pair.back, page_at(5_000, "shop").await).await;
-    assert_has(&page(pair.gate).await, "shop");
+    let (bench, gate) = (Bench::new(), free_address());
+    let mut node = bench.local("a", &format!("--set gateway=web={gate}")).await;
+    bench.deploy("a", "web", "service", "").await;
+    let shop = serve(&node, page_at(5_000, "shop").await).await;
+    assert_has(&page(gate).await, "shop");
 
     drop(shop);
-    let _admin = serve(&pair.back, page_at(9_000, "admin").await).await;
-    pair.front.kill().await;
-    pair.front.start().await;
-    let _near = serve(&pair.front, page_at(9_000, "admin").await).await;
-    let gate = logged_address(&pair.front, "clients of web").await;
+    node.kill().await;
+    node.start().await;
+    let _admin = serve(&node, page_at(9_000, "admin").await).await;
     assert_eq!(page(gate).await, "");
 
-    let _shop = serve(&pair.front, page_at(5_000, "shop").await).await;
+    let _shop = serve(&node, page_at(5_000, "shop").await).await;
     assert_has(&page(gate).await, "shop");
 }
 

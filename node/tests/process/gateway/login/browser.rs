@@ -3,6 +3,7 @@
 use std::fs;
 
 use serde_json::json;
+use tokio::process::Command;
 
 use super::private_pair;
 use crate::{
@@ -48,7 +49,8 @@ async fn chromium_logs_in_once_for_two_gateways() {
         .await;
     let link = link.trim().replace(&first, &second);
 
-    let mut browser = Chromium::start(&east.home).await;
+    let rules = "--host-resolver-rules=MAP own.test 127.0.0.1, MAP * ~NOTFOUND";
+    let mut browser = Chromium::start_by(&east.home, Command::new("sh"), &[rules]).await;
     browser
         .call(
             "Security.setIgnoreCertificateErrors",
