@@ -70,8 +70,14 @@ use tokio::{
 
 pub use self::socket::has_left;
 use self::{
-    clients::Clients, datagrams::Datagrams, dial::Outbound, end::End, entry_file::EntryFile,
-    logins::LoginCache, proxy::proxy, sessions::Sessions, socket::MeteredClient,
+    clients::Clients,
+    datagrams::Datagrams,
+    dial::Outbound,
+    end::End,
+    entry_file::{EntryFile, LoginCache},
+    proxy::proxy,
+    sessions::Sessions,
+    socket::MeteredClient,
 };
 pub use self::{
     clients::{LimitWarning, raise_file_limit},

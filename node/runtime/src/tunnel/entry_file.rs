@@ -3,12 +3,12 @@
 use std::{
     collections::BTreeMap,
     io,
-    sync::{Arc, Mutex, MutexGuard, OnceLock},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, atomic::AtomicU64},
 };
 
 use opus_config::state::{FileKind, StateDir, StateError};
 use opus_core::{Limits, OverlayId, codec};
-use opus_member::LoginRecord;
+use opus_member::{LoginBook, LoginRecord};
 use opus_transport::task::lock;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
@@ -46,6 +46,17 @@ pub(super) struct StoredEntries {
     /// This node's records of logins in an open network.
     #[serde(default)]
     pub(super) logins: Vec<LoginRecord>,
+}
+
+/// The records of all gateways, as last read from the roster or from the file.
+#[derive(Debug, Default)]
+pub(super) struct LoginCache {
+    /// The name for which permits are signed.
+    pub(super) network: OnceLock<String>,
+    /// The book, with the revision from which it was read.
+    pub(super) book: Mutex<Option<(u64, LoginBook)>>,
+    /// The revision in an open network.
+    pub(super) writes: AtomicU64,
 }
 
 impl EntryFile {

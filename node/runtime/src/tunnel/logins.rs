@@ -3,15 +3,7 @@
 //! In a closed network, the records are statements of the roster. An open network has none, so a
 //! node keeps its own records in a file, and its logins hold at no other gateway.
 
-use std::{
-    collections::BTreeSet,
-    io,
-    sync::{
-        Mutex, OnceLock,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeSet, io, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use opus_apps::{AppRef, Permit, PermitRole};
 use opus_config::{GateUrl, wall_clock::since_1970};
@@ -34,16 +26,6 @@ const GRANT_WAIT: Duration = Duration::from_secs(8);
 /// How long a change waits for the connected members to acknowledge it.
 const SPREAD_WAIT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-
-#[derive(Debug, Default)]
-pub(super) struct LoginCache {
-    /// The name for which permits are signed.
-    pub(super) network: OnceLock<String>,
-    /// The book, with the revision from which it was read.
-    book: Mutex<Option<(u64, LoginBook)>>,
-    /// The revision in an open network.
-    writes: AtomicU64,
-}
 
 /// The logins of one entry, by the audience of the moment at which it was made.
 #[derive(Clone, Debug)]
