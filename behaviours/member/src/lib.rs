@@ -13,6 +13,7 @@
 //! machines, and that bind the short names of applications.
 //! It only grows, so any two copies merge. [`RosterGossip`] spreads it, and finds out on demand
 //! which machines are online. A stored charter may list expelled nodes too, and they stay so.
+//! The roster also carries the logins of browsers at gateways, on which [`LoginBook`] decides.
 //!
 //! Source: `docs/security.md`, "Closed networks", and `docs/internals/roster.md`.
 
@@ -23,6 +24,7 @@ mod certificate;
 mod charter;
 mod gossip;
 mod guests;
+mod logins;
 mod machines;
 pub mod names;
 mod roster;
@@ -37,6 +39,10 @@ pub use self::{
     charter::{ClosedNetwork, NetworkKey},
     gossip::{RosterCommand, RosterGossip, RosterMessage, SharedAdmission},
     guests::{ADMITTED_MAX, Admitted, GuestList, Invitation, InviteError, Ticket},
+    logins::{
+        BelievedDoor, DoorId, LinkError, LoginBook, LoginLink, LoginRecord, LoginToken, TokenHash,
+        VisitorError,
+    },
     machines::{MachineRecord, MachineState},
     roster::{EXPULSIONS_MAX, StatementError},
     statement::{SelfDescription, Statement},

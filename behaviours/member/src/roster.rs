@@ -117,7 +117,12 @@ impl SignedRoster {
 
         // These rest on the replaced statement, and must stay behind its successor.
         if replaced.is_some() && key.kind < ClaimKind::Profile {
-            let resting = [ClaimKind::Profile, ClaimKind::Seen, ClaimKind::Named];
+            let resting = [
+                ClaimKind::Profile,
+                ClaimKind::Seen,
+                ClaimKind::Login,
+                ClaimKind::Named,
+            ];
             let keys = self.about(key.node).map(Statement::key);
             let keys: Vec<_> = keys.filter(|key| resting.contains(&key.kind)).collect();
             for key in keys {

@@ -9,6 +9,7 @@ use serde_bytes::ByteArray;
 use crate::{
     certificate::Certificate,
     charter::{ClosedNetwork, NetworkKey},
+    logins::LoginRecord,
     names,
 };
 
@@ -61,6 +62,9 @@ pub(crate) enum Claim {
     /// By any member, unsigned: it was last connected to the node at this time.
     #[serde(rename = "s")]
     Seen(u64),
+    /// By the node, a gateway.
+    #[serde(rename = "login")]
+    Login(LoginRecord),
     /// By the network key.
     #[serde(rename = "r")]
     Renamed(String, u64),
@@ -137,6 +141,7 @@ pub(crate) enum ClaimKind {
     CodeEnded,
     Profile,
     Seen,
+    Login,
     Renamed,
     Forgotten,
     Grouped,
@@ -152,7 +157,7 @@ pub(crate) enum ClaimKind {
 pub(crate) struct StatementKey {
     pub(crate) node: NodeId,
     pub(crate) kind: ClaimKind,
-    /// The inviter, or a hash of the subject; otherwise zero.
+    /// The inviter, the slot, or a hash of the subject; otherwise zero.
     pub(crate) detail: [u8; 32],
 }
 
@@ -204,7 +209,9 @@ impl Statement {
                 return self.signature.is_none();
             }
             Claim::Invited { inviter, .. } => inviter.0,
-            Claim::CodeEnded(_) | Claim::Profile(..) | Claim::Named { .. } => self.node.0,
+            Claim::CodeEnded(_) | Claim::Profile(..) | Claim::Login(_) | Claim::Named { .. } => {
+                self.node.0
+            }
             Claim::Renamed(..)
             | Claim::Forgotten(_)
             | Claim::Grouped { .. }
@@ -246,6 +253,7 @@ impl Statement {
             Claim::Inviter(_)
             | Claim::Certificate(_)
             | Claim::Seen(_)
+            | Claim::Login(_)
             | Claim::Forgotten(_)
             | Claim::Retired(_)
             | Claim::Expelled => true,
@@ -264,6 +272,7 @@ impl Statement {
             Claim::CodeEnded(code) => (ClaimKind::CodeEnded, hash(code)),
             Claim::Profile(..) => (ClaimKind::Profile, [0; 32]),
             Claim::Seen(_) => (ClaimKind::Seen, [0; 32]),
+            Claim::Login(record) => (ClaimKind::Login, record.detail()),
             Claim::Renamed(..) => (ClaimKind::Renamed, [0; 32]),
             Claim::Forgotten(_) => (ClaimKind::Forgotten, [0; 32]),
             Claim::Grouped { group, .. } => (ClaimKind::Grouped, hash(group)),
@@ -288,6 +297,7 @@ impl Statement {
             Claim::Invited { at_s, .. }
             | Claim::Profile(_, at_s)
             | Claim::Seen(at_s)
+            | Claim::Login(LoginRecord { at_s, .. })
             | Claim::Renamed(_, at_s)
             | Claim::Grouped { at_s, .. }
             | Claim::Named { at_s, .. }

@@ -20,7 +20,7 @@ use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
     sync::Semaphore,
-    time::timeout,
+    time::{sleep, timeout},
 };
 use tokio_rustls::{
     StartHandshake,
@@ -30,7 +30,8 @@ use tokio_rustls::{
 use super::{
     host::{VirtualHost, VirtualHosts},
     replicas::{BUFFER_MAX, Pool},
-    visitor::Visitor,
+    upstream::ServiceView,
+    visitor::{AcceptedWebsocket, Visitor},
 };
 
 /// Timeout for the first byte, and for each half of a TLS handshake.
@@ -128,20 +129,18 @@ async fn serve_tls(
         drop(host);
         return serve_http(stream, visitor, tunnels).await;
     }
-    let service = host
-        .upstream
-        .links
-        .subscribe()
-        .await
-        .map_err(io::Error::other)?;
+    let ServiceView::Server(server) = host.upstream.view().await? else {
+        return Err(io::ErrorKind::Unsupported.into());
+    };
+    let service = &server.service;
     visitor.enter(&host, service.overlay);
-    let target = Target::first_of(service.overlay);
-    let replica = tunnels.connect(&service, target, Some(visitor.address));
+    let target = Target::tcp(service.overlay, host.upstream.port(&server).await?);
+    let replica = tunnels.connect(service, target, Some(visitor.address));
     let mut replica = replica.await.map_err(io::Error::other)?.into_stream();
     replica.write_all(&received).await?;
     replica.flush().await?;
     let app = Some(target.service);
-    super::until_removed(
+    super::until_ended(
         tunnels,
         &host.gate,
         tunnels.carry_streams(stream, replica, app).boxed(),
@@ -178,7 +177,11 @@ async fn serve_http(
     };
     opus_http::serve(stream, terms, Arc::clone(visitor)).await?;
 
-    let Some([near, far]) = lock(&visitor.websocket).take() else {
+    let Some(AcceptedWebsocket {
+        ends: [near, far],
+        cookie,
+    }) = lock(&visitor.websocket).take()
+    else {
         return Ok(());
     };
     let (near, far) = tokio::try_join!(near, far).map_err(io::Error::other)?;
@@ -186,10 +189,18 @@ async fn serve_http(
     let (gate, app) = lock(&visitor.latest)
         .clone()
         .ok_or(io::ErrorKind::NotFound)?;
-    super::until_removed(
-        tunnels,
-        &gate,
-        tunnels.carry_streams(near, far, Some(app)).boxed(),
-    )
-    .await
+    let carried = tunnels.carry_streams(near, far, Some(app)).boxed();
+    let Some(cookie) = cookie else {
+        return super::until_ended(tunnels, &gate, carried).await;
+    };
+
+    let revoked = async {
+        while visitor.has_login(&gate, cookie) {
+            sleep(TERMS.tick).await;
+        }
+    };
+    tokio::select! {
+        result = super::until_ended(tunnels, &gate, carried) => result,
+        () = revoked => Err(io::Error::other("the login has ended")),
+    }
 }

@@ -15,14 +15,15 @@ use hyper::{
     },
     http::request::Parts,
 };
-use opus_runtime::Subscription;
 use opus_transport::task::lock;
 use opus_web::{Body, DrainedBody, full};
 
 use super::{
     host::VirtualHost,
+    login::{Login, strip_cookies},
     replicas::{Attempts, header_of},
-    visitor::{Visitor, page},
+    upstream::ServerView,
+    visitor::{AcceptedWebsocket, Visitor, page},
 };
 
 /// Attempts for a `GET` or `HEAD`. More would let one request crash all replicas.
@@ -38,10 +39,12 @@ const TRUSTED: [&str; 8] = [
 pub(super) async fn pass(
     visitor: &Visitor,
     host: &VirtualHost,
-    service: &Subscription,
-    is_hosted: bool,
+    server: &ServerView,
     request: Request<DrainedBody>,
+    login: Option<Login>,
 ) -> io::Result<Response<Body>> {
+    let (service, is_hosted) = (&*server.service, server.is_hosted);
+    let port = host.upstream.port(server).await?;
     let (mut head, body) = request.into_parts();
     let ip = visitor.address.ip();
     let is_websocket = filter_headers(
@@ -54,6 +57,11 @@ pub(super) async fn pass(
     );
     let near = head.extensions.remove().filter(|_| is_websocket);
     add_forwarded(&mut head.headers, ip, visitor.is_tls);
+    strip_cookies(&mut head.headers);
+    let cookie = login.as_ref().map(|login| login.cookie);
+    if let Some(login) = login {
+        head.headers.insert("opus-visitor", login.name);
+    }
     choose_version(&mut head, is_hosted);
 
     service.count(1);
@@ -64,6 +72,7 @@ pub(super) async fn pass(
     };
     let links = &host.upstream.links;
     let mut attempts = Attempts::new(links, service);
+    attempts.port = Some(port);
     attempts.visitor = (!is_hosted).then_some((visitor.address, &visitor.pool));
     let mut response = match forward(attempts, head, body).await {
         Err(error) if error.kind() != ErrorKind::NotConnected => {
@@ -77,7 +86,10 @@ pub(super) async fn pass(
 
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let near = near.ok_or(ErrorKind::InvalidData)?;
-        *lock(&visitor.websocket) = Some([near, hyper::upgrade::on(&mut response)]);
+        *lock(&visitor.websocket) = Some(AcceptedWebsocket {
+            ends: [near, hyper::upgrade::on(&mut response)],
+            cookie,
+        });
     }
     filter_headers(response.headers_mut(), &[]);
     *response.version_mut() = Version::HTTP_11;

@@ -21,8 +21,10 @@ use super::{
 };
 
 mod dns;
+mod login;
 mod manners;
 mod mirror;
+mod ports;
 mod proxy;
 mod web;
 

@@ -279,6 +279,7 @@ impl Admission {
             Claim::Profile(_, at_s) | Claim::Named { at_s, .. } => {
                 self.roster.lists(node) && *at_s <= STATED_TIME_MAX_S
             }
+            Claim::Login(record) => self.roster.lists(node) && record.at_s <= STATED_TIME_MAX_S,
             Claim::Seen(at_s) => {
                 self.roster.lists(node) && *at_s <= now_s.saturating_add(CLOCK_LEAD_MAX_S)
             }
@@ -341,6 +342,7 @@ impl Admission {
             | Claim::CodeEnded(_)
             | Claim::Profile(..)
             | Claim::Seen(_)
+            | Claim::Login(_)
             | Claim::Renamed(..)
             | Claim::Forgotten(_)
             | Claim::Grouped { .. }
