@@ -14,6 +14,7 @@ use crate::{
     flow::FlowId,
     install::{Install, InstallError},
     policy::Policy,
+    sealing::{SealCommand, SealEvent},
     sink::start::SinkStart,
 };
 
@@ -183,6 +184,13 @@ pub enum Command {
         overlay: OverlayId,
         /// The command.
         command: CrowdCommand,
+    },
+    /// Concerns the keys with which frames are sealed and opened. Closing the overlay drops them.
+    Seal {
+        /// Target overlay.
+        overlay: OverlayId,
+        /// The command.
+        command: SealCommand,
     },
     /// Concerns the measurement of this node's line.
     Line(crate::LineCommand),
@@ -388,6 +396,13 @@ pub enum Event {
         overlay: OverlayId,
         /// The neighbour.
         peer: NodeId,
+    },
+    /// Concerns the keys with which frames are sealed and opened.
+    Seal {
+        /// The overlay.
+        overlay: OverlayId,
+        /// The event.
+        event: SealEvent,
     },
     /// A peer violated the protocol.
     Offence {

@@ -42,6 +42,7 @@ use crate::{
     flow::FlowName,
     header::{BODY_BYTES, FLAG_LAST, Header, Hop, is_piece, rewrite},
     peer::PeerIndex,
+    sealing,
     segments::{incarnation, incarnation_start},
     sink::LocalSink,
     stats::{FlowProgress, FlowStats},
@@ -148,7 +149,8 @@ impl Complete {
         self.stats.frames += 1;
         self.files.on_pushed(ctx, header.seq);
         if self.files.latest.is_some() {
-            let payload = bytes.saturating_sub(ctx.policy.trailer_bytes());
+            let payload =
+                bytes.saturating_sub(ctx.policy.trailer_bytes() + sealing::bytes_for(header.flags));
             self.files
                 .on_file_frame(ctx, header.seq, payload, header.flags & FLAG_LAST != 0);
             self.files.spool(&mut self.ring, ctx, header.seq);

@@ -15,11 +15,12 @@ use crate::{
     bulk::{disk::Disk, partners::Partners, piece},
     command::{Delivery, Event, Notice},
     config::{self, Config},
-    flow::FlowRef,
+    flow::{FlowName, FlowRef},
     hasher::IdHasher,
     header::{BODY_BYTES, FrameKind, Header, is_authentic, resealed},
     peer::{PeerIndex, PendingControl, table::Peers},
     policy::Policy,
+    sealing::{Opened, Seals},
 };
 
 /// Maximum pending events; the driver drains them after each call. Overflow: the oldest is dropped.
@@ -125,6 +126,7 @@ pub(crate) struct Ctx<'a> {
     /// The overlay's delivery policy.
     pub(crate) policy: Policy,
     pub(crate) keys: TagKeys,
+    pub(crate) seals: &'a mut Seals,
     pub(crate) line: LineLoad,
 }
 
@@ -170,19 +172,27 @@ impl Ctx<'_> {
         own > buffers.share_bytes / 2 && own + others > buffers.total_bytes / 8 * eighths
     }
 
-    /// The bytes that follow `header` in a new frame: `payload` and its signature, if it needs one.
-    pub(crate) fn content<'p>(&self, header: &Header, payload: &'p [u8]) -> Cow<'p, [u8]> {
+    /// The bytes that follow `header` in a new frame: `payload`, sealed and signed if it must be.
+    pub(crate) fn content<'p>(
+        &mut self,
+        name: &FlowName,
+        header: &Header,
+        payload: &'p [u8],
+    ) -> Cow<'p, [u8]> {
+        let sealed = self.seals.seal(name.id.overlay, header, payload);
+        let content = sealed.map_or(Cow::Borrowed(payload), Cow::Owned);
         if self.policy.is_signed {
-            self.config.keys.sign(header, payload).into()
+            self.config.keys.sign(header, &content).into()
         } else {
-            payload.into()
+            content
         }
     }
 
-    /// The part of an accepted data `frame` that programs receive.
-    pub(crate) fn payload(&self, frame: &Bytes) -> Bytes {
+    /// What programs receive of an accepted data `frame`.
+    pub(crate) fn open(&mut self, name: &FlowName, frame: &Bytes) -> Opened {
         let trailer = self.policy.trailer_bytes() + piece::trailer_bytes(frame);
-        frame.slice(BODY_BYTES..frame.len() - trailer)
+        let content = frame.slice(BODY_BYTES..frame.len() - trailer);
+        self.seals.open(self.now, self.out, name, frame, content)
     }
 
     /// Verifies the tag of `frame` against the current and the previous key. A signed overlay has

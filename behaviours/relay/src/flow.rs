@@ -40,6 +40,8 @@ pub(crate) struct FlowRef {
 pub(crate) struct FlowName {
     pub(crate) at: FlowRef,
     pub(crate) id: FlowId,
+    /// The node of its source.
+    pub(crate) node: NodeId,
     /// [`crate::header::wire_tag`] of `id`.
     pub(crate) tag: u64,
 }

@@ -16,6 +16,7 @@ use crate::{
     line::LineMeter,
     overlay::{OpenOverlay, STREAMS, senders::DELISTED_MAX},
     peer::{PeerIndex, table::Peers},
+    sealing::Seals,
     sink::start::Starts,
     source::{SendError, SendOptions, SentBatch},
     stats::FlowStats,
@@ -45,6 +46,7 @@ pub struct Forward {
     slots: BTreeMap<OverlayId, u16>,
     tags: FlowTags,
     sinks: SinkTable,
+    seals: Seals,
     used_sequences: UsedSequences,
     out: Outputs,
     timers: Timers<Timer>,
@@ -85,6 +87,7 @@ impl Forward {
             slots: BTreeMap::new(),
             tags: FlowTags::default(),
             sinks: SinkTable::default(),
+            seals: Seals::default(),
             used_sequences: UsedSequences::default(),
             out: Outputs::default(),
             timers: Timers::new(3 + 3 * config.overlays_max + 6 * flows),
@@ -169,6 +172,7 @@ impl Forward {
             } => self.add_sink(now, overlay, att, Starts::new(&start)),
             Command::SinkGone { overlay, att } => self.remove_sink(now, overlay, att),
             Command::Crowd { overlay, command } => self.on_crowd_command(now, overlay, command),
+            Command::Seal { overlay, command } => self.on_seal_command(now, overlay, command),
             Command::Line(command) => self.on_line_command(now, command),
             Command::Taken { att, frames, .. } => self.taken(now, att, frames),
         }
@@ -501,6 +505,7 @@ impl Forward {
             parent: overlay.edges.parent,
             policy: overlay.policy,
             keys: overlay.keys,
+            seals: &mut self.seals,
         };
         let result = act(overlay, &mut ctx);
 

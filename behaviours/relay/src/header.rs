@@ -17,15 +17,17 @@ use opus_core::{NodeId, OverlayId, Time};
 pub(crate) const PAYLOAD_MAX: usize = 64 * 1024;
 /// Bytes that follow the payload of a signed frame.
 pub(crate) const SIGNATURE_BYTES: usize = ed25519_dalek::SIGNATURE_LENGTH;
+/// Bytes that follow the encrypted payload of a sealed frame, before any signature.
+pub(crate) const SEAL_BYTES: usize = 32;
 /// Header size including the length field.
 pub const HEADER_BYTES: usize = 64;
 /// Header size without the length field, which the transport strips.
 pub(crate) const BODY_BYTES: usize = HEADER_BYTES - 4;
-/// Maximum value of the length field, which only a signed frame may reach.
-pub const FRAME_MAX: usize = BODY_BYTES + PAYLOAD_MAX + SIGNATURE_BYTES;
+/// Maximum value of the length field, which only a sealed and signed frame may reach.
+pub const FRAME_MAX: usize = BODY_BYTES + PAYLOAD_MAX + SEAL_BYTES + SIGNATURE_BYTES;
 /// The same for a piece, which adds its own signature, and in a stream a few fields and a second
 /// one for parity. Only partners get such frames.
-pub const PIECE_MAX: usize = FRAME_MAX + 192;
+pub const PIECE_MAX: usize = FRAME_MAX + 160;
 /// Position of the fields that no hop changes, in a header without its length field.
 pub(crate) const SOURCE_FIELDS: Range<usize> = 16..44;
 
@@ -59,7 +61,7 @@ pub const FLAG_ACK_NOW: u16 = 2;
 pub const FLAG_COMPLETE: u16 = 4;
 /// The last frame of a stream.
 pub const FLAG_LAST: u16 = 8;
-/// The application encrypted the payload end to end.
+/// The sender's node has encrypted the payload for the application's audience.
 pub const FLAG_SEALED: u16 = 16;
 /// The application may have sent this payload before.
 pub(crate) const FLAG_DUPLICATE: u16 = 32;

@@ -82,6 +82,8 @@
 //! also hold the key, so a malicious member can forge frames. [`Policy::with_signatures`] prevents
 //! that. Hop fields and control frames are never authenticated.
 //!
+//! Relays can read frames, unless the overlay is sealed ([`Command::Seal`]).
+//!
 //! # Out of scope
 //!
 //! `opus-overlay` chooses the edges. `opus-site` chooses class and redundancy, distributes plans
@@ -130,6 +132,7 @@ mod predecessor;
 mod queue;
 mod replay;
 mod route;
+mod sealing;
 mod segments;
 mod signature;
 mod sink;
@@ -162,6 +165,7 @@ pub use crate::{
     peer::line_link::PathCounts,
     policy::{Behind, Policy},
     predecessor::Predecessor,
+    sealing::{PlainEnd, SealCommand, SealEvent, SealKey},
     signature::FrameKeys,
     sink::start::SinkStart,
     source::{SendError, SendOptions, SentBatch},

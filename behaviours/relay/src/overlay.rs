@@ -33,6 +33,7 @@ pub(crate) mod failover;
 pub(crate) mod flows;
 mod mesh;
 mod programs;
+mod sealing;
 pub(crate) mod senders;
 mod signed;
 mod terms;
@@ -221,9 +222,11 @@ impl OpenOverlay {
             source,
             flow: at.flow,
         };
+        let stream = self.streams[at.stream as usize].as_ref();
         let name = FlowName {
             at,
             id,
+            node: stream.map_or(source, |stream| stream.node),
             tag: wire_tag(id.overlay, source, at.flow, self.policy.is_signed),
         };
         let deadline = match self.class {
@@ -465,6 +468,7 @@ impl OpenOverlay {
     /// another tick is needed.
     pub(crate) fn on_tick(&mut self, ctx: &mut Ctx<'_>) -> (Option<SourceFlows>, bool) {
         let mut busy = self.class == Class::Complete && self.lose_patience(ctx);
+        busy |= self.unlock_sinks(ctx);
         let mesh = self.mesh.as_ref().map_or(&[][..], |mesh| mesh.neighbours());
         for (at, stream) in self.streams.iter_mut().enumerate() {
             let Some(stream) = stream else { continue };

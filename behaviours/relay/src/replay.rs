@@ -6,6 +6,7 @@ use crate::{
     bulk::piece,
     header::{BODY_BYTES, DELIVERY_CONTINUED, DELIVERY_LAST, delivery_flags},
     policy::Policy,
+    sealing,
 };
 
 /// A frame that was sent before the sink attached.
@@ -61,6 +62,7 @@ pub(crate) fn flags_without_end(frame: &[u8], policy: &Policy) -> Option<u8> {
 }
 
 fn is_end_marker(frame: &[u8], policy: &Policy) -> bool {
-    frame.len() == BODY_BYTES + policy.trailer_bytes() + piece::trailer_bytes(frame)
+    let signatures = policy.trailer_bytes() + piece::trailer_bytes(frame);
+    frame.len() == BODY_BYTES + sealing::trailer_bytes(frame) + signatures
         && delivery_flags(frame) & (DELIVERY_LAST | DELIVERY_CONTINUED) == DELIVERY_LAST
 }

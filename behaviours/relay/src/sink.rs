@@ -1,5 +1,6 @@
 //! Flow control and buffering for local sinks.
 
+pub(crate) mod locked;
 pub(crate) mod start;
 
 mod messages;
@@ -9,6 +10,7 @@ use std::collections::VecDeque;
 use opus_core::{BoundedQueue, Time};
 
 use self::{
+    locked::LockedFrames,
     messages::OpenMessages,
     start::{FlowStart, Starts},
 };
@@ -42,6 +44,7 @@ pub(crate) struct LocalSink {
     /// dropped, and the next delivery carries [`DELIVERY_GAP`].
     waiting: VecDeque<(FlowRef, Delivery)>,
     waiting_bytes: usize,
+    locked: LockedFrames,
     /// Bytes of kept frames by which `waiting` may exceed its limit, until they are delivered.
     allowance: usize,
     lost: bool,
@@ -59,6 +62,7 @@ impl LocalSink {
             unconsumed_bytes: 0,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
+            locked: LockedFrames::default(),
             allowance: 0,
             lost: false,
             progress_at: now,
@@ -83,6 +87,7 @@ impl LocalSink {
             self.unfinished.push(name.id);
         }
         self.messages.forget(name.at);
+        self.drop_locked(name.at);
         if let Some(seq) = seq {
             self.starts.note(name.id.source, name.id.flow, seq);
         }
@@ -125,7 +130,7 @@ impl LocalSink {
     }
 
     /// Timed class: delivers or buffers a frame. Returns how many frames were dropped.
-    pub(crate) fn offer(
+    fn offer(
         &mut self,
         now: Time,
         config: &Config,

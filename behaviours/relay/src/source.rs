@@ -7,7 +7,8 @@ use crate::{
     config::Config,
     flow::FlowName,
     header::{
-        FLAG_CONTINUED, FLAG_DUPLICATE, FLAG_LAST, FLAG_MIDSTREAM, FLAG_MORE, FrameKind, Header,
+        FLAG_CONTINUED, FLAG_DUPLICATE, FLAG_LAST, FLAG_MIDSTREAM, FLAG_MORE, FLAG_SEALED,
+        FrameKind, Header,
     },
     predecessor::Statement,
 };
@@ -73,6 +74,7 @@ pub(crate) struct Batch<'a> {
     pub(crate) continues: bool,
     /// Whether the first frame continues a stream.
     pub(crate) is_midstream: bool,
+    pub(crate) is_sealed: bool,
 }
 
 impl Batch<'_> {
@@ -85,6 +87,7 @@ impl Batch<'_> {
             | flag(self.options.duplicate, FLAG_DUPLICATE)
             | flag(index == 0 && self.continues, FLAG_CONTINUED)
             | flag(index > 0 || self.is_midstream, FLAG_MIDSTREAM)
+            | flag(self.is_sealed, FLAG_SEALED)
     }
 }
 

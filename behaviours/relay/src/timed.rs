@@ -37,7 +37,7 @@ use self::{
     source::TimedSource,
 };
 use crate::{
-    command::{Delivery, FrameResult},
+    command::FrameResult,
     config,
     context::{Ctx, Timer},
     dedup::{Dedup, DedupResult},
@@ -47,7 +47,7 @@ use crate::{
     peer::{PeerIndex, PendingControl},
     queue::{Queued, left_units},
     route::{FrameCopy, PlanRouter},
-    sink::LocalSink,
+    sink::{LocalSink, locked::DueFrame},
     source::{Batch, SentBatch, data_header},
     stats::{FlowProgress, FlowStats},
 };
@@ -355,10 +355,17 @@ impl Timed {
         self.stats
             .latency
             .record(self.deadline.saturating_sub(left));
-        self.deliver(ctx, seq, &frame, sinks);
+        self.deliver(ctx, seq, &frame, deadline, sinks);
     }
 
-    fn deliver(&mut self, ctx: &mut Ctx<'_>, seq: u64, frame: &Bytes, sinks: &mut [LocalSink]) {
+    fn deliver(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        seq: u64,
+        frame: &Bytes,
+        deadline: Time,
+        sinks: &mut [LocalSink],
+    ) {
         for sink in sinks {
             if self
                 .late
@@ -373,17 +380,16 @@ impl Timed {
             {
                 continue;
             }
-            let delivery = Delivery {
-                att: sink.att,
-                flow: self.name.id,
+            let due = DueFrame {
                 seq,
                 flags: delivery_flags(frame),
-                data: ctx.payload(frame),
+                body: frame,
+                deadline: Some(deadline),
             };
             if ctx.policy.has_failover {
-                sink.allow(ctx.config, delivery.data.len());
+                sink.allow(ctx.config, frame.len() - BODY_BYTES);
             }
-            self.stats.dropped += sink.offer(ctx.now, ctx.config, self.name.at, delivery, ctx.out);
+            self.stats.dropped += sink.offer_frame(ctx, &self.name, due);
         }
     }
 
@@ -414,11 +420,11 @@ impl Timed {
                 epoch,
                 ..data_header(&self.name, seq, left, flags, ms)
             };
-            let payload = ctx.content(&header, payload);
+            let payload = ctx.content(&self.name, &header, payload);
             let frame = sealed(&ctx.keys.current, &header, &payload);
             self.stats.bytes += payload.len() as u64;
             self.keep(ctx, seq, &frame, Duration::ZERO, sinks);
-            self.deliver(ctx, seq, &frame, sinks);
+            self.deliver(ctx, seq, &frame, expires, sinks);
             let item = Queued {
                 is_dealt: self.pack(ctx, &header, &payload),
                 ..Queued::new(ctx.now, frame, expires, config::HOPS_MAX)

@@ -1,7 +1,10 @@
 //! The read position of a local sink in a complete flow.
 
+use bytes::Bytes;
+use opus_core::Time;
+
 use super::seek::Seek;
-use crate::sink::start::Since;
+use crate::{context::Ctx, sealing::Opened, sink::start::Since};
 
 /// Read position of a local sink.
 #[derive(Debug, Default)]
@@ -20,8 +23,10 @@ pub(super) struct Cursor {
     pub(super) live: u64,
     /// Whether the next delivery follows a gap.
     pub(super) has_gap: bool,
-    /// Whether the sink waits for frames that only an unreachable source may have.
+    /// Whether the sink waits for a key, or for frames that only an unreachable source may have.
     pub(super) is_awaiting: bool,
+    /// Since when the next frame has waited for its key.
+    pub(super) locked_since: Option<Time>,
     /// Ticks for which frames have seemed lost.
     pub(super) lost_ticks: u32,
     /// Whether a notice has reported a gap since the last delivery.
@@ -51,6 +56,21 @@ impl Cursor {
     pub(super) fn start_at(&mut self, seq: u64) {
         self.seek = None;
         (self.next, self.live, self.acked) = (Some(seq), seq, seq - 1);
+    }
+
+    /// Returns the payload of the next frame. Without one, the sink waits or sees a gap.
+    pub(super) fn on_opened(&mut self, ctx: &mut Ctx<'_>, opened: Opened) -> Option<Bytes> {
+        let locked_since = self.locked_since.take();
+        match opened {
+            Opened::Payload(payload) => return Some(payload),
+            Opened::Rejected => self.has_gap = true,
+            Opened::Locked => {
+                self.locked_since = locked_since.or(Some(ctx.now));
+                self.is_awaiting = true;
+            }
+        }
+        ctx.arm_tick();
+        None
     }
 
     /// The sink's acknowledgement, raised to cover frames that the ring has already evicted.

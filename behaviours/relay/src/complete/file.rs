@@ -41,6 +41,7 @@ use crate::{
     },
     peer::PeerIndex,
     policy::Behind,
+    sealing,
     segments::incarnation,
     sink::LocalSink,
 };
@@ -200,7 +201,8 @@ impl Complete {
     ) -> FrameResult {
         let (now, link) = (ctx.now, ctx.peers.get(from));
         let (from, content_bytes) = (link.id, piece::content(&frame).len());
-        let Some(bytes) = content_bytes.checked_sub(ctx.policy.trailer_bytes()) else {
+        let trailer = ctx.policy.trailer_bytes() + sealing::trailer_bytes(&frame);
+        let Some(bytes) = content_bytes.checked_sub(trailer) else {
             return FrameResult::Dropped;
         };
 

@@ -22,7 +22,9 @@ use crate::{
     context::Ctx,
     digest::Digest,
     flow::FlowId,
-    header::{BODY_BYTES, DelayBound, FLAG_COMPLETE, FLAG_LAST, FRAME_MAX, LEFT_MAX, Sealer},
+    header::{
+        BODY_BYTES, DelayBound, FLAG_COMPLETE, FLAG_LAST, FRAME_MAX, LEFT_MAX, SEAL_BYTES, Sealer,
+    },
     peer::{PeerIndex, PendingControl},
     policy::Behind,
     predecessor::Statement,
@@ -92,7 +94,7 @@ impl Complete {
         for (seq, (index, payload)) in (first..).zip(batch.frames[..fit].iter().enumerate()) {
             let flags = FLAG_COMPLETE | batch.flags(index);
             let header = data_header(&self.name, seq, LEFT_MAX, flags, ms);
-            let (bytes, payload) = (payload.len(), ctx.content(&header, payload));
+            let (bytes, payload) = (payload.len(), ctx.content(&self.name, &header, payload));
             let frame = if is_pieces {
                 piece::build(&ctx.config.keys, &header, &payload)
             } else {
@@ -147,9 +149,11 @@ impl Complete {
         let mut bytes = self.window.bytes;
         let bytes_max = bytes.saturating_add(shared_space(&self.ring, ctx));
         let bytes_max = bytes_max.min(ctx.config.complete.window_bytes);
+        let is_sealed = ctx.seals.is_sealed(self.name.id.overlay);
+        let trailer = ctx.policy.trailer_bytes() + if is_sealed { SEAL_BYTES } else { 0 };
         let mut fit = 0;
         for (count, payload) in (ahead..).zip(frames) {
-            let len = payload.len() + BODY_BYTES + ctx.policy.trailer_bytes();
+            let len = payload.len() + BODY_BYTES + trailer;
             let full =
                 count >= ctx.config.complete.frames_max(bytes + len) || bytes + len > bytes_max;
             if (full && count > 0) || len > allowance {

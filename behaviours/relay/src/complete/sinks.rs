@@ -270,6 +270,19 @@ impl Complete {
         if self.cursors.iter().any(|cursor| cursor.is_awaiting) {
             self.distribute(ctx, sinks);
         }
+
+        // A sink without a key has no unconsumed frames, by which it would count as slow.
+        let mut has_changed = false;
+        for cursor in self.cursors.iter_mut().filter(|cursor| cursor.is_awaiting) {
+            let waited = cursor.locked_since.map(|since| ctx.now.since(since));
+            if waited >= Some(ctx.policy.stall) {
+                has_changed |= !std::mem::replace(&mut cursor.is_left_behind, true);
+            }
+        }
+        if has_changed {
+            self.on_acked(ctx);
+        }
+
         self.cursors.iter().any(|cursor| cursor.is_awaiting)
     }
 
@@ -289,7 +302,8 @@ impl Complete {
         seq
     }
 
-    /// Delivers frame `seq` to `sink`, or omits it. Returns `false` if it has not arrived.
+    /// Delivers frame `seq` to `sink`, or omits it. Returns `false` if it has not arrived, or
+    /// its key has not.
     fn hand_over(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -318,6 +332,12 @@ impl Complete {
             flags_without_end(&entry.frame, &ctx.policy)
         };
         let Some(flags) = flags else { return true };
+
+        let opened = ctx.open(&self.name, &entry.frame);
+        let Some(data) = cursor.on_opened(ctx, opened) else {
+            return !cursor.is_awaiting;
+        };
+
         if seq >= self.stats.progress.next.max(cursor.live) {
             self.stats.progress.next = seq + 1;
             self.stats.on_time += 1;
@@ -335,7 +355,7 @@ impl Complete {
             flow: self.name.id,
             seq,
             flags: flags | u8::from(entry.repaired) | gap | sink.take_lost(),
-            data: ctx.payload(&entry.frame),
+            data,
         };
         if sink.deliver(ctx.now, self.name.at, delivery, ctx.out) {
             cursor.handed = seq;

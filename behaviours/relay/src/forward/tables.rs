@@ -18,6 +18,7 @@ use crate::{
     peer::line_link::{INTERVAL, PathCounts},
     policy::Policy,
     predecessor::{Predecessor, Statement},
+    sealing::SealCommand,
     sink::{LocalSink, start::Starts},
     source::LocalSource,
 };
@@ -62,6 +63,7 @@ impl Forward {
         for stream in streams.into_iter().flatten().flatten() {
             self.forget(id, &stream);
         }
+        self.seals.close(id);
         if let Some(slot) = self.slots.remove(&id) {
             let closed = self.overlays[slot as usize].take();
             for sink in closed.into_iter().flat_map(|overlay| overlay.sinks) {
@@ -79,6 +81,12 @@ impl Forward {
             overlay.set_policy(ctx, policy);
             overlay.tend_crowd(ctx);
             ctx.arm_tick();
+        });
+    }
+
+    pub(super) fn on_seal_command(&mut self, now: Time, id: OverlayId, command: SealCommand) {
+        self.with(now, id, |overlay, ctx| {
+            overlay.on_seal_command(ctx, command);
         });
     }
 

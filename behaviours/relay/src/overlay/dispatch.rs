@@ -24,6 +24,7 @@ use crate::{
     peer::{PeerIndex, PendingControl},
     queue::Queued,
     route::PlanRouter,
+    sealing,
     stats::FlowStats,
     timed::Timed,
 };
@@ -52,7 +53,7 @@ impl OpenOverlay {
             {
                 return result;
             }
-        } else if frame.len() > BODY_BYTES + Config::PAYLOAD_MAX {
+        } else if frame.len() > BODY_BYTES + Config::PAYLOAD_MAX + sealing::trailer_bytes(&frame) {
             ctx.offence(from, Offence::Malformed);
             return FrameResult::Offence;
         }

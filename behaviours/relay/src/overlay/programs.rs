@@ -77,6 +77,7 @@ impl OpenOverlay {
             options,
             continues: *continues,
             is_midstream: *is_midstream,
+            is_sealed: ctx.seals.is_sealed(id.overlay),
         };
         let sent = match &mut stream.flows[id.flow as usize] {
             Some(Flow::Complete(flow)) => flow.send(ctx, &batch, &mut self.sinks),

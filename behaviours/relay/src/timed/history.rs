@@ -11,7 +11,6 @@ use opus_core::Time;
 
 use super::kept::KeptFrames;
 use crate::{
-    command::Delivery,
     context::{ControlHeader, Ctx},
     digest::Top,
     flow::FlowName,
@@ -20,7 +19,7 @@ use crate::{
     queue::left_units,
     replay::{Earlier, Replay, flags_without_end},
     segments::{Segments, incarnation},
-    sink::{LocalSink, start::FlowStart},
+    sink::{LocalSink, locked::DueFrame, start::FlowStart},
 };
 
 /// Silence after which a fetch is given up.
@@ -212,14 +211,13 @@ impl History {
                 Some(delivery_flags(&kept.frame))
             };
             let Some(flags) = flags else { continue };
-            let delivery = Delivery {
-                att: sink.att,
-                flow: self.name.id,
+            let due = DueFrame {
                 seq: kept.seq,
                 flags,
-                data: ctx.payload(&kept.frame),
+                body: &kept.frame,
+                deadline: None,
             };
-            sink.offer(ctx.now, ctx.config, self.name.at, delivery, ctx.out);
+            sink.offer_frame(ctx, &self.name, due);
         }
         self.replayed.push((sink.att, last));
         true

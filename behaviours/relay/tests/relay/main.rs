@@ -22,6 +22,7 @@ mod planned;
 mod policy;
 mod restarts;
 mod schedules;
+mod sealed;
 mod senders;
 mod signed;
 mod timed;

@@ -97,6 +97,8 @@ pub(crate) struct Net {
     pub(crate) lag: Duration,
     /// Sees each piece on its way.
     pub(crate) tamper: Option<Tamper>,
+    /// Records all frames that are sent, if present.
+    pub(crate) captured: Option<Vec<Bytes>>,
     config: Config,
     class: Class,
     queue: BTreeMap<(Time, u64), Ev>,
@@ -163,6 +165,7 @@ impl Net {
             rate: None,
             lag: Duration::ZERO,
             tamper: None,
+            captured: None,
             config,
             class,
             queue: BTreeMap::new(),
@@ -446,6 +449,9 @@ impl Net {
 
     fn transmit(&mut self, from: usize, to: usize, frame: &Bytes) {
         self.bytes_sent += frame.len() as u64 + 4;
+        if let Some(captured) = &mut self.captured {
+            captured.push(frame.clone());
+        }
         let faults = self.others.get(&(from, to)).copied();
         let faults = faults.unwrap_or(self.faults);
         let is_data = Header::read(frame).is_ok_and(|header| header.kind == FrameKind::Data);
