@@ -15,11 +15,14 @@
 //! it. A node then requests it over the protocol `permit` ([`Exchange`]) from the root, or from the
 //! node that it concerns.
 //!
+//! The same protocol carries the keys of sealed frames to a narrow audience ([`KeyMessage`]).
+//!
 //! Limitation: every member holds the key of the frame tags, so a modified member can forge frames
-//! unless they are sealed.
+//! unless they are signed, or sealed with a key that it lacks.
 
 mod clients;
 mod exchange;
+pub(crate) mod frame_keys;
 mod permits;
 mod requests;
 mod store;
@@ -30,6 +33,7 @@ mod wire;
 pub(crate) use self::permits::{Effect, Permits, RootReview};
 pub use self::{
     exchange::{Command, Event, Exchange},
+    frame_keys::{KeyGrant, KeyMessage, KeyStep},
     permits::{Config, Input},
     wire::Message,
 };

@@ -8,6 +8,7 @@
 //! - `report.rs`: member reports on their way to the root.
 //! - `forward.rs`: configuration of the relay.
 //! - `crowd.rs`: the partners for files and streams.
+//! - `sealing.rs`: the keys of a narrow audience's frames.
 //! - `census.rs`: the sender list, and the members that programs see.
 //! - `helper.rs`: requesting a helper, and acting as one.
 
@@ -20,6 +21,7 @@ use self::{
     helper_state::{HelperLease, HelperSearch},
     programs::LocalPrograms,
     report_queue::ReportQueue,
+    sealing::FrameKeyring,
     senders::Senders,
     takeover::Takeover,
 };
@@ -41,6 +43,7 @@ mod join;
 mod programs;
 mod report;
 mod report_queue;
+pub(crate) mod sealing;
 pub(crate) mod senders;
 mod table;
 pub(crate) mod takeover;
@@ -61,6 +64,7 @@ pub(crate) struct Membership {
     registration: Registration,
     reports: ReportQueue,
     senders: Senders,
+    keyring: FrameKeyring,
     helper_search: HelperSearch,
     helper_lease: HelperLease,
 }
@@ -135,6 +139,7 @@ impl Membership {
             registration: Registration::default(),
             reports: ReportQueue::default(),
             senders: Senders::default(),
+            keyring: FrameKeyring::default(),
             helper_search: HelperSearch::default(),
             helper_lease: HelperLease::default(),
         }

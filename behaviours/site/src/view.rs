@@ -95,6 +95,8 @@ pub struct SenderView {
     pub role: Role,
     /// [`MemberState::Joining`] or [`MemberState::Joined`].
     pub state: MemberState,
+    /// Whether its node may receive, as far as this node has verified. The role is only its claim.
+    pub is_in_audience: bool,
 }
 
 /// One local attachment.

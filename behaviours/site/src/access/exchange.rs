@@ -60,7 +60,7 @@ pub struct Exchange {
 impl Exchange {
     fn on_command(&mut self, now: Time, Command { to, message }: Command) {
         let has_room = self.dialled.len() < DIALLED_MAX || self.dialled.contains_key(&to);
-        if matches!(message, Message::Request { .. }) && has_room {
+        if message.is_request() && has_room {
             if let Entry::Vacant(entry) = self.dialled.entry(to) {
                 entry.insert(Vec::new());
                 self.timers.set(to, now + KEEP_FOR);

@@ -82,6 +82,8 @@ pub(crate) enum Effect {
     },
     /// Review the attachments, the root, the senders and the replicas of an overlay.
     Changed(OverlayId),
+    /// Handle a message about the keys of frames.
+    Keys(NodeId, super::KeyMessage),
     /// Log a warning.
     Warn(String),
 }

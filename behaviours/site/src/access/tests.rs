@@ -23,6 +23,7 @@ use crate::{
 };
 
 mod node;
+pub(crate) mod sealing;
 
 pub(crate) const OWNER: [u8; 32] = [99; 32];
 const SECOND: Duration = Duration::from_secs(1);

@@ -370,6 +370,11 @@ impl Site {
                 epoch,
                 refused,
             } => self.plans().on_own_install(*flow, *epoch, refused.as_ref()),
+            opus_relay::Event::Seal { overlay, event } => {
+                self.if_member(*overlay, |member, ctx| {
+                    member.on_seal_event(ctx, now, event);
+                });
+            }
             opus_relay::Event::Offence { peer, offence } => self.ctx.penalise(*peer, *offence),
         }
     }

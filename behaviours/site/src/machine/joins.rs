@@ -145,6 +145,9 @@ fn on_root_welcome(site: &mut Site, now: Time, from: NodeId, welcome: Welcome) {
         epoch: welcome.epoch,
     };
     membership.share.rate = welcome.rate;
+    if membership.programs.confirmed().next().is_some() {
+        membership.retire_shared_key(ctx);
+    }
     membership.open_former(ctx, welcome.former);
     membership.open_relay(ctx, welcome.key.into_array(), from);
     site.enter_tree(now, overlay, &root);

@@ -7,7 +7,7 @@ use crate::{
     access::{Effect, RootReview},
     apps::sync,
     command::{Ending, Event},
-    membership::{Membership, census},
+    membership::{Membership, census, sealing},
     routes::holders,
     routes::{Offer, Offers, Serving},
 };
@@ -20,6 +20,10 @@ pub(super) fn apply_effects(site: &mut Site, now: Time) {
             Effect::Command(command) => site.ctx.emit(Event::Access(command)),
             Effect::Root { from, announcement } => site.on_announcement(now, from, &announcement),
             Effect::Changed(overlay) => review(site, now, overlay),
+            Effect::Keys(from, message) => {
+                let membership = site.memberships.get_mut(message.overlay);
+                sealing::on_message(membership, &mut site.ctx, from, message);
+            }
             Effect::Warn(msg) => site.ctx.log("warn", "peer", msg),
         }
     }
@@ -68,6 +72,7 @@ fn review(site: &mut Site, now: Time, overlay: OverlayId) {
             census::update(membership, ctx, now);
         }
         membership.configure_mesh(ctx);
+        membership.review_seals(ctx);
     });
     // The node then reviews its replicas' clients, which may outlast the membership.
     if site.memberships.get(overlay).is_some() || site.is_private(overlay) {

@@ -12,7 +12,7 @@ use opus_model::Class;
 use super::Site;
 use crate::{
     command::{Ending, Event, Refusal},
-    membership::{Phase, Stage, census},
+    membership::{Membership, Phase, Stage, census},
     timer::Timer,
     wire::SENDERS_MAX,
 };
@@ -114,6 +114,9 @@ pub(super) fn confirm(site: &mut Site, now: Time, overlay: OverlayId, att: u32) 
     };
     sender.stage = Stage::Confirmed;
     let (id, receives) = (sender.id, sender.program.receives);
+    if programs.confirmed().count() == 1 {
+        site.if_member(overlay, Membership::retire_shared_key);
+    }
     site.confirm_attachment(att, overlay, id);
     let (membership, ctx) = site.membership(overlay);
     if receives {

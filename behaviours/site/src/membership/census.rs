@@ -3,10 +3,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use opus_apps::Spec;
-use opus_core::{Contact, NodeId, Time, Wire, codec};
+use opus_core::{Contact, NodeId, OverlayId, Time, Wire, codec};
 use opus_model::Class;
 
-use super::{Membership, Phase, SenderList};
+use super::{Membership, Phase, SenderList, sealing};
 use crate::{
     command::Event,
     ctx::Ctx,
@@ -168,8 +168,9 @@ pub(crate) fn on_list(
 }
 
 /// Passes the sender list to the relay, the children and the local programs.
-pub(crate) fn distribute(membership: &Membership, ctx: &mut Ctx) {
+pub(crate) fn distribute(membership: &mut Membership, ctx: &mut Ctx) {
     membership.configure_mesh(ctx);
+    membership.prefetch_keys(ctx);
     for &child in &membership.edges.children {
         send(membership, ctx, child);
     }
@@ -253,7 +254,8 @@ pub(crate) fn member_list(membership: &Membership, ctx: &Ctx) -> MemberList {
         state,
     });
     let rows = senders.rows().into_iter().filter(is_shown).chain(own);
-    let by_id: BTreeMap<NodeId, SenderView> = rows.map(view).map(|it| (it.id, it)).collect();
+    let views = rows.map(|row| view(ctx, membership.overlay, row));
+    let by_id: BTreeMap<NodeId, SenderView> = views.map(|view| (view.id, view)).collect();
     MemberList {
         senders: by_id.into_values().collect(),
         sinks: senders.census().map(|it| it.sinks),
@@ -261,8 +263,9 @@ pub(crate) fn member_list(membership: &Membership, ctx: &Ctx) -> MemberList {
     }
 }
 
-fn view(row: SenderRow) -> SenderView {
+fn view(ctx: &Ctx, overlay: OverlayId, row: SenderRow) -> SenderView {
     SenderView {
+        is_in_audience: sealing::may_read(ctx, overlay, row.node.id),
         id: row.id(),
         role: if row.program.receives {
             Role::Peer

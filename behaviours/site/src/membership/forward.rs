@@ -37,6 +37,9 @@ impl Membership {
             });
             self.registration.policy = None;
             self.registration.crowd = crowd::SentTerms::default();
+            if !stays_open {
+                self.keyring.on_relay_opened();
+            }
             self.configure_delivery(ctx);
         }
         if ctx.directory.has_many_senders(overlay) {
@@ -91,6 +94,7 @@ impl Membership {
         if self.key().is_some() {
             self.start_sink(ctx, att);
         }
+        self.prefetch_keys(ctx);
         if self.is_rooted() {
             self.list_own_sinks(ctx, now);
         }
@@ -149,6 +153,7 @@ impl Membership {
             ctx.relay(Command::Policy { overlay, policy });
         }
         self.configure_crowd(ctx);
+        self.review_seals(ctx);
     }
 
     /// Applies new edges from the overlay machine, and returns the previous ones.

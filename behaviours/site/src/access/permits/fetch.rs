@@ -1,9 +1,9 @@
 //! Requests for missing evidence, and replies to the requests of other nodes.
 
-use opus_apps::{AppKind, Permit};
+use opus_apps::{AppKind, Permit, PermitRole};
 use opus_core::{Contact, NodeId, OverlayId};
 
-use super::{Effect, Permits, needs_renewal, restricted};
+use super::{Effect, Permits, app, needs_renewal, restricted};
 use crate::{
     access::{exchange::Command, wire::Message},
     apps::Directory,
@@ -13,6 +13,13 @@ impl Permits {
     pub(super) fn on_message(&mut self, directory: &Directory, from: NodeId, message: Message) {
         match message {
             Message::Request { overlay, node } => self.on_request(directory, from, overlay, node),
+            Message::Keys(message) => {
+                let app = app(directory, message.overlay);
+                if let Some((app, permit)) = app.zip(message.permit.as_deref()) {
+                    self.accept(app, permit, from, PermitRole::Receive);
+                }
+                self.effects.push_back(Effect::Keys(from, message));
+            }
             Message::Reply {
                 overlay,
                 permit,

@@ -22,6 +22,8 @@ pub(super) struct TestNode {
     pub(super) site: Site,
     /// The last root announcement that it sent.
     pub(super) announced: Option<RootAnnouncement>,
+    /// The number of keys that it has sent.
+    pub(super) grants_sent: usize,
     exchange: Exchange,
     /// Whether its announcements lose their proofs, as if a modified node forwarded them.
     drops_proofs: bool,
@@ -43,6 +45,7 @@ impl TestNode {
         Self {
             site: Site::new(config, Contact::bare(id(index)), 1, seed),
             announced: None,
+            grants_sent: 0,
             exchange: Exchange::default(),
             drops_proofs,
             outputs: VecDeque::new(),
@@ -79,6 +82,11 @@ impl TestNode {
                     self.handle(now, Input::Command(command));
                 }
                 Output::Send { to, message, lane } => {
+                    if let access::Message::Keys(keys) = &message
+                        && matches!(keys.step, access::KeyStep::Grant(_))
+                    {
+                        self.grants_sent += 1;
+                    }
                     let message = TestMessage::Access(message);
                     self.outputs.push_back(Output::Send { to, message, lane });
                 }
