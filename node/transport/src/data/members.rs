@@ -139,6 +139,7 @@ mod tests {
             name: None,
             role: Role::Peer,
             state: MemberState::Joined,
+            is_in_audience: true,
         }];
         let list = MemberList {
             senders,

@@ -17,6 +17,8 @@ use crate::service::{ctx::ServiceCtx, flow_ends::Recorder};
 
 /// Wait for an unknown recipient. Its id can reach a program before the list reaches the node.
 const RECIPIENT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Wait for the permit of a recipient's node, which may have to open a circuit first.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Wait before a client repeats a direct message that was refused for the moment.
 const DIRECT_RETRY_MS: u64 = 1_000;
 
@@ -198,17 +200,37 @@ impl ProgramSender {
             None => group.has_departed(to).then_some(None),
         };
         match timeout(RECIPIENT_TIMEOUT, lists.wait_for(self.overlay, lookup)).await {
-            Ok(Some((Role::Peer, node))) => Ok(node),
+            Ok(Some((Role::Peer, node))) => self.check_audience(to).await.map(|()| node),
             Ok(Some((Role::Source | Role::Sink, _))) => {
                 let msg = "this member only sends; a direct message needs a peer";
                 Err(Fault::new(Code::BadRequest, msg))
             }
-            Ok(None) | Err(_) => {
-                let msg = "no peer of the application has this id; membership.watch lists them";
-                Err(Fault::new(Code::NotFound, msg))
+            Ok(None) | Err(_) => Err(no_such_peer()),
+        }
+    }
+
+    /// Refuses a recipient outside the audience, since direct messages have no seal.
+    async fn check_audience(&self, to: NodeId) -> Result<(), Fault> {
+        let decided = |group: &GroupMembers| match group.sender(to) {
+            Some(member) => member.is_in_audience.then_some(Ok(())),
+            None => Some(Err(no_such_peer())),
+        };
+
+        let lists = self.data.members();
+        match timeout(PERMIT_TIMEOUT, lists.wait_for(self.overlay, decided)).await {
+            Ok(verdict) => verdict,
+            Err(_) => {
+                let msg = "this member's node has not shown that it may receive; the owner \
+                           admits it with `opus-node app permit`";
+                Err(Fault::new(Code::Denied, msg))
             }
         }
     }
+}
+
+fn no_such_peer() -> Fault {
+    let msg = "no peer of the application has this id; membership.watch lists them";
+    Fault::new(Code::NotFound, msg)
 }
 
 fn send_fault(error: SendError) -> Fault {
