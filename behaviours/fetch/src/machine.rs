@@ -82,7 +82,10 @@ impl Spread {
                     .apps
                     .get(&piece.app)
                     .filter(|it| it.terms.manifest == piece.manifest)?;
-                holding.transfer.send_piece(ctx, to, piece.number, bytes);
+                // The node may have been removed during the read.
+                if holding.terms.allows(to) {
+                    holding.transfer.send_piece(ctx, to, piece.number, bytes);
+                }
             }
             Command::Need(app, digest) => self.apps.get_mut(&app)?.transfer.need(ctx, digest),
             Command::Lines(app, first, next, lines) => {

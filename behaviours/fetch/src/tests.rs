@@ -1,7 +1,9 @@
 //! Nodes with stores in memory, in virtual time. Node 0 is the origin.
 
 use std::{
+    cell::Cell,
     collections::{BTreeMap, BTreeSet},
+    rc::Rc,
     time::Duration,
 };
 
@@ -13,7 +15,8 @@ use opus_core::{
 use rand::{RngExt as _, seq::IndexedRandom as _};
 
 use crate::{
-    Command, Digest, Event, HolderDuty, HolderState, HostingTerms, Message, PART_BYTES, Spread,
+    Command, Digest, Event, HolderDuty, HolderState, HostingTerms, Message, PART_BYTES, PieceRef,
+    Spread,
     manifest::{PIECE_BYTES, Piece},
     wire::{Subject, TransferStep},
 };
@@ -193,8 +196,8 @@ fn pieces_that_outlive_their_requests_are_sent_once() {
 #[test]
 fn requests_to_a_fast_holder_fit_its_queue() {
     let mut all = Volunteers::with_uplinks(1, 60, 100_000_000);
-    let (mut open, peak) = (0, std::rc::Rc::new(std::cell::Cell::new(0)));
-    let seen = std::rc::Rc::clone(&peak);
+    let (mut open, peak) = (0, Rc::new(Cell::new(0)));
+    let seen = Rc::clone(&peak);
     all.net.lose_if(move |_, _, _, message| {
         if let Subject::Transfer(_, step) = &message.1 {
             open += usize::from(matches!(step, TransferStep::Get(_)));
@@ -242,8 +245,8 @@ fn unconfirmed_writes_stop_requests_and_are_repeated() {
 #[test]
 fn waiting_holders_leave_half_of_the_lowest_pace_to_pieces() {
     let mut all = Volunteers::new(9, 8);
-    let sent = std::rc::Rc::new(std::cell::Cell::new(0));
-    let count = std::rc::Rc::clone(&sent);
+    let sent = Rc::new(Cell::new(0));
+    let count = Rc::clone(&sent);
     all.net.lose_if(move |_, from, _, message| {
         let is_part = matches!(message.1, Subject::Transfer(_, TransferStep::Part(..)));
         if from == node(0) && !is_part {
@@ -367,6 +370,41 @@ fn strangers_get_neither_private_pieces_nor_rosters_nor_logs() {
     }
 }
 
+#[test]
+fn removed_host_gets_neither_offers_nor_a_piece_that_was_being_read() {
+    let mut all = Volunteers::new(2, 1);
+    all.terms.hosts = Some([node(0), node(1)].into());
+    assert_eq!(all.run(10), [node(1)]);
+
+    let sent = Rc::new(Cell::new(0));
+    let counted = Rc::clone(&sent);
+    all.net.set_fault(move |_, from, _, message| {
+        let is_content = from == node(0) && matches!(message.1, Subject::Transfer(..));
+        counted.set(counted.get() + u32::from(is_content));
+        LinkFault::Deliver
+    });
+
+    for is_host in [true, false] {
+        if !is_host {
+            all.terms.hosts = Some([node(0)].into());
+            all.follow(node(0));
+        }
+        sent.set(0);
+
+        // The manifest is a piece like the others.
+        let first = PieceRef {
+            app: APP,
+            manifest: MANIFEST,
+            number: 0,
+        };
+        let ask = Message(APP, Subject::Transfer(MANIFEST, TransferStep::Ask));
+        all.net.receive(node(0), node(1), ask);
+        all.net
+            .command(node(0), Command::Send(node(1), first, Some(piece(0))));
+        assert_eq!(sent.get(), if is_host { 2 } else { 0 });
+    }
+}
+
 /// Follows 100 sites at all nodes for some time. A node has a site whole once it must hold it.
 fn run_many(all: &mut Volunteers, seconds: u32) {
     for _ in 0..seconds {
@@ -409,8 +447,8 @@ fn idle_sites_share_their_reports_and_lost_copies_are_replaced() {
     let mut all = Volunteers::new(4, 2);
     all.terms.root = Some(Contact::bare(node(1)));
     run_many(&mut all, 30);
-    let sent = std::rc::Rc::new(std::cell::Cell::new(0));
-    let count = std::rc::Rc::clone(&sent);
+    let sent = Rc::new(Cell::new(0));
+    let count = Rc::clone(&sent);
     all.net.lose_if(move |_, _, _, message| {
         count.set(count.get() + opus_core::codec::encode(message).len());
         false
