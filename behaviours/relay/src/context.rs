@@ -83,6 +83,8 @@ pub(crate) struct Outputs {
     /// Bounded like `events`.
     pub(crate) notices: VecDeque<Notice>,
     pub(crate) disk: Disk,
+    /// The keys for new frames and for deliveries.
+    pub(crate) seals: Seals,
 }
 
 impl Outputs {
@@ -126,7 +128,6 @@ pub(crate) struct Ctx<'a> {
     /// The overlay's delivery policy.
     pub(crate) policy: Policy,
     pub(crate) keys: TagKeys,
-    pub(crate) seals: &'a mut Seals,
     pub(crate) line: LineLoad,
 }
 
@@ -179,7 +180,7 @@ impl Ctx<'_> {
         header: &Header,
         payload: &'p [u8],
     ) -> Cow<'p, [u8]> {
-        let sealed = self.seals.seal(name.id.overlay, header, payload);
+        let sealed = self.out.seals.seal(name.id.overlay, header, payload);
         let content = sealed.map_or(Cow::Borrowed(payload), Cow::Owned);
         if self.policy.is_signed {
             self.config.keys.sign(header, &content).into()
@@ -192,7 +193,16 @@ impl Ctx<'_> {
     pub(crate) fn open(&mut self, name: &FlowName, frame: &Bytes) -> Opened {
         let trailer = self.policy.trailer_bytes() + piece::trailer_bytes(frame);
         let content = frame.slice(BODY_BYTES..frame.len() - trailer);
-        self.seals.open(self.now, self.out, name, frame, content)
+
+        let mut missing = None;
+        let report = |event| missing = Some(event);
+        let opened = self.out.seals.open(self.now, name, frame, content, report);
+
+        if let Some(event) = missing {
+            let overlay = name.id.overlay;
+            self.out.emit(Event::Seal { overlay, event });
+        }
+        opened
     }
 
     /// Verifies the tag of `frame` against the current and the previous key. A signed overlay has

@@ -16,7 +16,6 @@ use crate::{
     line::LineMeter,
     overlay::{OpenOverlay, STREAMS, senders::DELISTED_MAX},
     peer::{PeerIndex, table::Peers},
-    sealing::Seals,
     sink::start::Starts,
     source::{SendError, SendOptions, SentBatch},
     stats::FlowStats,
@@ -46,7 +45,6 @@ pub struct Forward {
     slots: BTreeMap<OverlayId, u16>,
     tags: FlowTags,
     sinks: SinkTable,
-    seals: Seals,
     used_sequences: UsedSequences,
     out: Outputs,
     timers: Timers<Timer>,
@@ -87,7 +85,6 @@ impl Forward {
             slots: BTreeMap::new(),
             tags: FlowTags::default(),
             sinks: SinkTable::default(),
-            seals: Seals::default(),
             used_sequences: UsedSequences::default(),
             out: Outputs::default(),
             timers: Timers::new(3 + 3 * config.overlays_max + 6 * flows),
@@ -505,7 +502,6 @@ impl Forward {
             parent: overlay.edges.parent,
             policy: overlay.policy,
             keys: overlay.keys,
-            seals: &mut self.seals,
         };
         let result = act(overlay, &mut ctx);
 

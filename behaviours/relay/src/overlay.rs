@@ -33,7 +33,6 @@ pub(crate) mod failover;
 pub(crate) mod flows;
 mod mesh;
 mod programs;
-mod sealing;
 pub(crate) mod senders;
 mod signed;
 mod terms;

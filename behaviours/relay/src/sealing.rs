@@ -2,7 +2,7 @@
 //!
 //! The sender's node encrypts each payload with AEGIS-256, and appends the key's id (u64), a nonce
 //! (u64) and the tag (16 bytes). The tag also covers the flow, the sequence number and the flags
-//! that programs see. Nodes forward and keep frames as they are, and open one only for a local sink.
+//! that programs see. Nodes forward and keep frames as they are, and open them only for sinks.
 //!
 //! The driver decides which nodes get a key. The core reports what it lacks ([`SealEvent`]), and a
 //! frame waits until the driver has answered ([`SealCommand`]).
@@ -18,8 +18,6 @@ use opus_core::{NodeId, OverlayId, Time};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    command::Event,
-    context::Outputs,
     flow::FlowName,
     header::{
         FLAG_CONTINUED, FLAG_DUPLICATE, FLAG_LAST, FLAG_MIDSTREAM, FLAG_MORE, FLAG_SEALED, Header,
@@ -198,10 +196,10 @@ impl Seals {
     pub(crate) fn open(
         &mut self,
         now: Time,
-        out: &mut Outputs,
         name: &FlowName,
         frame: &[u8],
         content: Bytes,
+        report: impl FnOnce(SealEvent),
     ) -> Opened {
         let overlay = name.id.overlay;
         let is_plain = trailer_bytes(frame) == 0;
@@ -214,7 +212,6 @@ impl Seals {
 
         let header = Header::read(frame).expect("the frame was accepted");
         let ring = self.overlays.entry(overlay).or_default();
-        let report = |event| out.emit(Event::Seal { overlay, event });
         if is_plain {
             ring.admit_plain(now, name.node, &header, content, report)
         } else {

@@ -7,19 +7,21 @@ mod messages;
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use opus_core::{BoundedQueue, Time};
 
 use self::{
-    locked::LockedFrames,
+    locked::{DueFrame, LockedFrames},
     messages::OpenMessages,
     start::{FlowStart, Starts},
 };
 use crate::{
     command::Delivery,
     config::{self, Config},
-    context::Outputs,
+    context::{Ctx, Outputs},
     flow::{FlowId, FlowName, FlowRef},
     header::DELIVERY_GAP,
+    sealing::Opened,
 };
 
 /// A delivery that the sink has received but not consumed.
@@ -44,6 +46,8 @@ pub(crate) struct LocalSink {
     /// dropped, and the next delivery carries [`DELIVERY_GAP`].
     waiting: VecDeque<(FlowRef, Delivery)>,
     waiting_bytes: usize,
+    /// Timed class: frames waiting for their key, at most twice `buffer_bytes` like kept frames.
+    /// Overflow: as for `waiting`.
     locked: LockedFrames,
     /// Bytes of kept frames by which `waiting` may exceed its limit, until they are delivered.
     allowance: usize,
@@ -87,7 +91,8 @@ impl LocalSink {
             self.unfinished.push(name.id);
         }
         self.messages.forget(name.at);
-        self.drop_locked(name.at);
+        self.lost |= self.locked.has_flow(name.at);
+        self.locked.release(|of, _| of.at == name.at);
         if let Some(seq) = seq {
             self.starts.note(name.id.source, name.id.flow, seq);
         }
@@ -127,6 +132,69 @@ impl LocalSink {
         self.unconsumed_bytes += bytes;
         out.deliveries.push_back(delivery);
         true
+    }
+
+    /// Timed class: opens a frame and offers it, unless it must wait for a key. Returns how many
+    /// frames were dropped.
+    pub(crate) fn offer_frame(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        name: &FlowName,
+        frame: DueFrame<&Bytes>,
+    ) -> u64 {
+        if !self.locked.has_flow(name.at)
+            && let Some(dropped) = self.try_offer(ctx, name, frame)
+        {
+            return dropped;
+        }
+
+        ctx.arm_tick();
+        let bytes_max = 2 * ctx.config.sink.buffer_bytes;
+        let dropped = self.locked.push(name, frame, bytes_max);
+        self.lost |= dropped > 0;
+        dropped
+    }
+
+    /// Offers the frames whose key has arrived, and drops late ones. Returns whether any is left.
+    pub(crate) fn unlock(&mut self, ctx: &mut Ctx<'_>) -> bool {
+        let mut locked = std::mem::take(&mut self.locked);
+        locked.release(|name, frame| {
+            if frame.deadline.is_some_and(|deadline| deadline < ctx.now) {
+                self.note_lost();
+                return true;
+            }
+            self.allow(ctx.config, frame.body.len());
+            self.try_offer(ctx, name, frame).is_some()
+        });
+
+        self.locked = locked;
+        !self.locked.is_empty()
+    }
+
+    /// Returns how many frames were dropped, or `None` if the frame must wait.
+    fn try_offer(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        name: &FlowName,
+        frame: DueFrame<&Bytes>,
+    ) -> Option<u64> {
+        let data = match ctx.open(name, frame.body) {
+            Opened::Payload(data) => data,
+            Opened::Locked => return None,
+            Opened::Rejected => {
+                self.note_lost();
+                return Some(1);
+            }
+        };
+
+        let delivery = Delivery {
+            att: self.att,
+            flow: name.id,
+            seq: frame.seq,
+            flags: frame.flags,
+            data,
+        };
+        Some(self.offer(ctx.now, ctx.config, name.at, delivery, ctx.out))
     }
 
     /// Timed class: delivers or buffers a frame. Returns how many frames were dropped.
@@ -205,7 +273,6 @@ impl LocalSink {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use opus_core::{NodeId, OverlayId};
 
     use super::*;

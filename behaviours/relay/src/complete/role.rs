@@ -149,7 +149,7 @@ impl Complete {
         let mut bytes = self.window.bytes;
         let bytes_max = bytes.saturating_add(shared_space(&self.ring, ctx));
         let bytes_max = bytes_max.min(ctx.config.complete.window_bytes);
-        let is_sealed = ctx.seals.is_sealed(self.name.id.overlay);
+        let is_sealed = ctx.out.seals.is_sealed(self.name.id.overlay);
         let trailer = ctx.policy.trailer_bytes() + if is_sealed { SEAL_BYTES } else { 0 };
         let mut fit = 0;
         for (count, payload) in (ahead..).zip(frames) {

@@ -63,7 +63,7 @@ impl Forward {
         for stream in streams.into_iter().flatten().flatten() {
             self.forget(id, &stream);
         }
-        self.seals.close(id);
+        self.out.seals.close(id);
         if let Some(slot) = self.slots.remove(&id) {
             let closed = self.overlays[slot as usize].take();
             for sink in closed.into_iter().flat_map(|overlay| overlay.sinks) {

@@ -10,6 +10,8 @@ use crate::{
     config::Config,
     context::Ctx,
     flow::{FlowId, FlowRef},
+    header::wire_tag,
+    sealing::{PlainEnd, SealCommand, SealEvent},
     sink::LocalSink,
     source::{Batch, LocalSource, SendError, SendOptions, SentBatch},
 };
@@ -77,7 +79,7 @@ impl OpenOverlay {
             options,
             continues: *continues,
             is_midstream: *is_midstream,
-            is_sealed: ctx.seals.is_sealed(id.overlay),
+            is_sealed: ctx.out.seals.is_sealed(id.overlay),
         };
         let sent = match &mut stream.flows[id.flow as usize] {
             Some(Flow::Complete(flow)) => flow.send(ctx, &batch, &mut self.sinks),
@@ -226,6 +228,40 @@ impl OpenOverlay {
             }
         }
         is_waiting
+    }
+
+    /// Applies a change of the keys, and passes on the frames that have waited for it.
+    pub(crate) fn on_seal_command(&mut self, ctx: &mut Ctx<'_>, command: SealCommand) {
+        let (now, me, overlay) = (ctx.now, ctx.me, self.id);
+        let was_sealed = ctx.out.seals.is_sealed(overlay);
+        ctx.out.seals.command(now, me, overlay, command);
+
+        if !was_sealed && ctx.out.seals.is_sealed(overlay) {
+            let event = SealEvent::Began(self.plain_ends());
+            ctx.out.emit(Event::Seal { overlay, event });
+        }
+
+        self.unlock_sinks(ctx);
+        self.distribute(ctx);
+    }
+
+    /// Passes on the timed frames that have waited for a key. Returns whether any still waits.
+    pub(super) fn unlock_sinks(&mut self, ctx: &mut Ctx<'_>) -> bool {
+        let mut is_locked = false;
+        for sink in &mut self.sinks {
+            is_locked |= sink.unlock(ctx);
+        }
+        is_locked
+    }
+
+    fn plain_ends(&self) -> Vec<PlainEnd> {
+        let own = self.streams.iter().flatten().filter(|stream| stream.is_own);
+        let ends = own.flat_map(|stream| stream.sequences(self.id));
+        ends.map(|(id, seq)| PlainEnd {
+            flow: wire_tag(id.overlay, id.source, id.flow, self.policy.is_signed),
+            seq,
+        })
+        .collect()
     }
 
     /// Index of flow `id`, if its source is attached here.

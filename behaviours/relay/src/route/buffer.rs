@@ -170,7 +170,6 @@ mod tests {
             timers: &mut Timers::new(0),
             ticking: &mut false,
             ring_bytes,
-            seals: &mut crate::sealing::Seals::default(),
             line: LineLoad::default(),
             keep_share: 0,
             parent: None,

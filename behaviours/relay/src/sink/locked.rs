@@ -5,13 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use opus_core::Time;
 
-use super::LocalSink;
-use crate::{
-    command::Delivery,
-    context::Ctx,
-    flow::{FlowName, FlowRef},
-    sealing::Opened,
-};
+use crate::flow::{FlowName, FlowRef};
 
 /// A timed frame on its way to a sink.
 #[derive(Clone, Copy, Debug)]
@@ -25,113 +19,66 @@ pub(crate) struct DueFrame<B> {
     pub(crate) deadline: Option<Time>,
 }
 
-/// The waiting frames of one sink: at most twice its buffer, like kept frames. Overflow: the
-/// oldest frames of the flow are dropped.
+/// The waiting frames of one sink.
 #[derive(Debug, Default)]
 pub(super) struct LockedFrames {
     flows: BTreeMap<FlowRef, (FlowName, VecDeque<DueFrame<Bytes>>)>,
     bytes: usize,
 }
 
-impl LocalSink {
-    /// Timed class: opens a frame and offers it, unless it must wait for a key. Returns how many
-    /// frames were dropped.
-    pub(crate) fn offer_frame(
+impl LockedFrames {
+    /// Queues a frame. Beyond `bytes_max`, drops the flow's oldest frames, and returns their count.
+    pub(super) fn push(
         &mut self,
-        ctx: &mut Ctx<'_>,
         name: &FlowName,
         frame: DueFrame<&Bytes>,
+        bytes_max: usize,
     ) -> u64 {
-        if !self.locked.flows.contains_key(&name.at)
-            && let Some(dropped) = self.try_offer(ctx, name, frame)
-        {
-            return dropped;
-        }
-
-        let flow = self.locked.flows.entry(name.at);
+        let flow = self.flows.entry(name.at);
         let (_, queue) = flow.or_insert_with(|| (*name, VecDeque::new()));
-        self.locked.bytes += frame.body.len();
-        queue.push_back(DueFrame {
-            seq: frame.seq,
-            flags: frame.flags,
-            // A slice would pin the transport's whole buffer.
-            body: Bytes::copy_from_slice(frame.body),
-            deadline: frame.deadline,
-        });
-        ctx.arm_tick();
+        self.bytes += frame.body.len();
+        // A slice would pin the transport's whole buffer.
+        queue.push_back(frame.with_body(Bytes::copy_from_slice(frame.body)));
 
         let mut dropped = 0;
-        while self.locked.bytes > 2 * ctx.config.sink.buffer_bytes
+        while self.bytes > bytes_max
             && let Some(oldest) = queue.pop_front()
         {
-            self.locked.bytes -= oldest.body.len();
-            self.lost = true;
+            self.bytes -= oldest.body.len();
             dropped += 1;
         }
         dropped
     }
 
-    /// Offers the frames whose key has arrived, and drops late ones. Returns whether any is left.
-    pub(crate) fn unlock(&mut self, ctx: &mut Ctx<'_>) -> bool {
-        let mut flows = std::mem::take(&mut self.locked.flows);
-        flows.retain(|_, (name, queue)| {
-            while let Some(frame) = queue.front() {
-                let due = DueFrame {
-                    seq: frame.seq,
-                    flags: frame.flags,
-                    body: &frame.body,
-                    deadline: frame.deadline,
-                };
-                if due.deadline.is_some_and(|deadline| deadline < ctx.now) {
-                    self.note_lost();
-                } else {
-                    self.allow(ctx.config, due.body.len());
-                    if self.try_offer(ctx, name, due).is_none() {
-                        return true;
-                    }
-                }
-
-                self.locked.bytes -= frame.body.len();
+    /// Removes the frames of each flow in order, as long as `take` returns `true`.
+    pub(super) fn release(&mut self, mut take: impl FnMut(&FlowName, DueFrame<&Bytes>) -> bool) {
+        self.flows.retain(|_, (name, queue)| {
+            while let Some(frame) = queue.front()
+                && take(name, frame.with_body(&frame.body))
+            {
+                self.bytes -= frame.body.len();
                 queue.pop_front();
             }
-            false
+            !queue.is_empty()
         });
-
-        self.locked.flows = flows;
-        !self.locked.flows.is_empty()
     }
 
-    /// Drops the waiting frames of a flow that closes.
-    pub(super) fn drop_locked(&mut self, at: FlowRef) {
-        if let Some((_, queue)) = self.locked.flows.remove(&at) {
-            self.locked.bytes -= queue.iter().map(|frame| frame.body.len()).sum::<usize>();
-            self.note_lost();
+    pub(super) fn has_flow(&self, at: FlowRef) -> bool {
+        self.flows.contains_key(&at)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.flows.is_empty()
+    }
+}
+
+impl<B> DueFrame<B> {
+    const fn with_body<C>(&self, body: C) -> DueFrame<C> {
+        DueFrame {
+            seq: self.seq,
+            flags: self.flags,
+            body,
+            deadline: self.deadline,
         }
-    }
-
-    /// Returns how many frames were dropped, or `None` if the frame must wait.
-    fn try_offer(
-        &mut self,
-        ctx: &mut Ctx<'_>,
-        name: &FlowName,
-        frame: DueFrame<&Bytes>,
-    ) -> Option<u64> {
-        let data = match ctx.open(name, frame.body) {
-            Opened::Payload(data) => data,
-            Opened::Locked => return None,
-            Opened::Rejected => {
-                self.note_lost();
-                return Some(1);
-            }
-        };
-
-        let delivery = Delivery {
-            att: self.att,
-            flow: name.id,
-            seq: frame.seq,
-            flags: frame.flags,
-            data,
-        };
-        Some(self.offer(ctx.now, ctx.config, name.at, delivery, ctx.out))
     }
 }

@@ -10,13 +10,10 @@ use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use opus_apps::Permit;
 use opus_core::{NodeId, OverlayId};
 use opus_relay::{PlainEnd, SealKey};
-use rand::RngExt;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
 
-use crate::ctx::Ctx;
-
-/// Maximum flows in [`KeyMessage::PlainEnds`]. Overflow: receivers that lag see a gap in the others.
+/// Maximum flows in [`KeyStep::PlainEnds`]. Overflow: lagging receivers see a gap in the others.
 pub(crate) const PLAIN_ENDS_MAX: usize = 64;
 
 /// A message about the keys of an application's frames.
@@ -59,6 +56,40 @@ pub struct KeyGrant {
     /// The spec's version at that node. An older one may have a wider audience.
     pub(crate) version: u64,
     signature: ByteArray<64>,
+}
+
+/// The origin of one node's keys in one overlay.
+pub(crate) struct KeySource<'a> {
+    pub(crate) node: NodeId,
+    pub(crate) secret: &'a [u8; 32],
+    pub(crate) network: &'a str,
+    pub(crate) overlay: OverlayId,
+}
+
+impl KeySource<'_> {
+    /// Returns the key with this `id`.
+    pub(crate) fn key(&self, id: u64) -> SealKey {
+        let secret = self.derive("opus frame key 1", &[id]);
+        SealKey { id, secret }
+    }
+
+    /// Returns an unpredictable key, which is new if `unique` is.
+    pub(crate) fn new_key(&self, unique: [u64; 3]) -> SealKey {
+        let hash = self.derive("opus frame key id 1", &unique);
+        self.key(u64::from_le_bytes(hash.as_chunks::<8>().0[0]))
+    }
+
+    fn derive(&self, purpose: &str, words: &[u64]) -> [u8; 32] {
+        let mut hasher = blake3::Hasher::new_derive_key(purpose);
+        hasher.update(self.secret);
+        hasher.update(&self.node.0);
+        hasher.update(&self.overlay.0.to_le_bytes());
+        for word in words {
+            hasher.update(&word.to_le_bytes());
+        }
+        hasher.update(self.network.as_bytes());
+        hasher.finalize().into()
+    }
 }
 
 impl KeyGrant {
@@ -118,30 +149,4 @@ impl fmt::Debug for KeyGrant {
         grant.field("node", &self.node).field("id", &self.id);
         grant.finish_non_exhaustive()
     }
-}
-
-/// Returns a key that this node has never used, even if its state was restored from a backup.
-pub(crate) fn new_key(ctx: &mut Ctx, overlay: OverlayId) -> SealKey {
-    let unique = [ctx.next_generation(), ctx.rng.random(), ctx.rng.random()];
-    let hash = derive(ctx, "opus frame key id 1", overlay, &unique);
-    let id = u64::from_le_bytes(hash.as_chunks::<8>().0[0]);
-    own_key(ctx, overlay, id)
-}
-
-/// Returns this node's key with this `id`.
-pub(crate) fn own_key(ctx: &Ctx, overlay: OverlayId, id: u64) -> SealKey {
-    let secret = derive(ctx, "opus frame key 1", overlay, &[id]);
-    SealKey { id, secret }
-}
-
-fn derive(ctx: &Ctx, purpose: &str, overlay: OverlayId, words: &[u64]) -> [u8; 32] {
-    let mut hasher = blake3::Hasher::new_derive_key(purpose);
-    hasher.update(&ctx.config.access.secret);
-    hasher.update(&ctx.me.id.0);
-    hasher.update(&overlay.0.to_le_bytes());
-    for word in words {
-        hasher.update(&word.to_le_bytes());
-    }
-    hasher.update(ctx.config.network.as_bytes());
-    hasher.finalize().into()
 }

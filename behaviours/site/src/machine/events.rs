@@ -372,7 +372,7 @@ impl Site {
             } => self.plans().on_own_install(*flow, *epoch, refused.as_ref()),
             opus_relay::Event::Seal { overlay, event } => {
                 self.if_member(*overlay, |member, ctx| {
-                    member.on_seal_event(ctx, now, event);
+                    member.sealing(ctx).on_event(ctx, now, event);
                 });
             }
             opus_relay::Event::Offence { peer, offence } => self.ctx.penalise(*peer, *offence),

@@ -146,7 +146,7 @@ fn on_root_welcome(site: &mut Site, now: Time, from: NodeId, welcome: Welcome) {
     };
     membership.share.rate = welcome.rate;
     if membership.programs.confirmed().next().is_some() {
-        membership.retire_shared_key(ctx);
+        membership.sealing(ctx).retire_shared_key(ctx);
     }
     membership.open_former(ctx, welcome.former);
     membership.open_relay(ctx, welcome.key.into_array(), from);

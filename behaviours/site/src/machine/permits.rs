@@ -21,8 +21,11 @@ pub(super) fn apply_effects(site: &mut Site, now: Time) {
             Effect::Root { from, announcement } => site.on_announcement(now, from, &announcement),
             Effect::Changed(overlay) => review(site, now, overlay),
             Effect::Keys(from, message) => {
-                let membership = site.memberships.get_mut(message.overlay);
-                sealing::on_message(membership, &mut site.ctx, from, message);
+                let ctx = &mut site.ctx;
+                match site.memberships.get_mut(message.overlay) {
+                    Some(member) => member.sealing(ctx).on_message(ctx, from, message),
+                    None => sealing::answer_without_membership(ctx, from, &message),
+                }
             }
             Effect::Warn(msg) => site.ctx.log("warn", "peer", msg),
         }

@@ -12,7 +12,7 @@ use opus_model::Class;
 use super::Site;
 use crate::{
     command::{Ending, Event, Refusal},
-    membership::{Membership, Phase, Stage, census},
+    membership::{Phase, Stage, census},
     timer::Timer,
     wire::SENDERS_MAX,
 };
@@ -115,7 +115,8 @@ pub(super) fn confirm(site: &mut Site, now: Time, overlay: OverlayId, att: u32) 
     sender.stage = Stage::Confirmed;
     let (id, receives) = (sender.id, sender.program.receives);
     if programs.confirmed().count() == 1 {
-        site.if_member(overlay, Membership::retire_shared_key);
+        let (membership, ctx) = site.membership(overlay);
+        membership.sealing(ctx).retire_shared_key(ctx);
     }
     site.confirm_attachment(att, overlay, id);
     let (membership, ctx) = site.membership(overlay);

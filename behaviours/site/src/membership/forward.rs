@@ -1,11 +1,14 @@
 //! Configuration of the relay for one overlay: its key, edges, senders and local programs.
 
 use opus_apps::{Behind, Spec};
-use opus_core::{NodeId, Time};
+use opus_core::{Contact, NodeId, Time};
 use opus_model::Class;
 use opus_relay::{Command, CrowdCommand, Policy};
 
-use super::{Edges, Membership, census, crowd};
+use super::{
+    Edges, Membership, census, crowd,
+    sealing::{self, Sealing},
+};
 use crate::{command::Event, ctx::Ctx, plans::needs_redundancy, timer::Timer, wire::FormerSource};
 
 /// The properties of a spec that the relay cannot change while the overlay is open.
@@ -154,6 +157,41 @@ impl Membership {
         }
         self.configure_crowd(ctx);
         self.review_seals(ctx);
+    }
+
+    /// Applies a change of the audience to the keys of frames.
+    pub(crate) fn review_seals(&mut self, ctx: &mut Ctx) {
+        if self.keyring.is_active() || sealing::is_secret(ctx, self.overlay) {
+            self.sealing(ctx).review(ctx);
+        }
+    }
+
+    /// See [`Sealing::prefetch_keys`].
+    pub(super) fn prefetch_keys(&mut self, ctx: &mut Ctx) {
+        if self.keyring.is_active() {
+            self.sealing(ctx).prefetch_keys(ctx);
+        }
+    }
+
+    pub(crate) fn sealing(&mut self, ctx: &Ctx) -> Sealing<'_> {
+        let listed = census::member_list(self, ctx).senders.into_iter();
+        let senders = listed.map(|sender| sender.node.id);
+
+        let neighbours = self.edges.neighbours().into_iter().map(Contact::bare);
+        let members = neighbours
+            .chain(self.admitted_by().cloned())
+            .chain(self.senders.rows().into_iter().map(|row| row.node))
+            .chain(self.helper_search.members().iter().cloned());
+
+        Sealing {
+            overlay: self.overlay,
+            is_open: self.key().is_some(),
+            has_programs: !self.programs.sinks.is_empty() || self.has_source(),
+            senders: senders.filter(|&node| node != ctx.me.id).collect(),
+            members: members.collect(),
+            app: &self.app,
+            keyring: &mut self.keyring,
+        }
     }
 
     /// Applies new edges from the overlay machine, and returns the previous ones.

@@ -1,7 +1,7 @@
 //! Gives the keys of sealed frames to a narrow audience, and fetches those of other senders.
 //!
-//! Each node seals with a key of its own, and remembers which nodes have it. It changes the key when
-//! one of them leaves the audience.
+//! Each node seals with a key of its own, and remembers which nodes have it. It changes the key
+//! when one of them leaves the audience.
 //!
 //! A member requests the key of each sender as soon as that is listed. If a frame still lacks its
 //! key, the relay reports that each second, which drives the repeats.
@@ -11,15 +11,15 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use opus_apps::{PeerName, PermitRole, Spec};
+use opus_apps::{AppRef, PeerName, PermitRole};
 use opus_core::{Bucket, Contact, NodeId, OverlayId, Time};
 use opus_relay::{Command, PlainEnd, SealCommand, SealEvent, SealKey};
+use rand::RngExt;
 
-use super::{Membership, census};
 use crate::{
     access::{
         self, KeyGrant, KeyMessage, KeyStep,
-        frame_keys::{PLAIN_ENDS_MAX, new_key, own_key},
+        frame_keys::{KeySource, PLAIN_ENDS_MAX},
     },
     command::Event,
     ctx::Ctx,
@@ -42,6 +42,21 @@ const WARNING_REPORTS: u32 = 10;
 const REPEAT_MAX: u32 = 8;
 /// Other members that are asked at each report.
 const MEMBERS_ASKED: usize = 2;
+
+/// The keys of one membership, with what their decisions depend on.
+#[derive(Debug)]
+pub(crate) struct Sealing<'a> {
+    pub(super) keyring: &'a mut FrameKeyring,
+    pub(super) overlay: OverlayId,
+    pub(super) app: &'a AppRef,
+    /// Whether the relay has the overlay open.
+    pub(super) is_open: bool,
+    pub(super) has_programs: bool,
+    /// The other nodes at which a listed program sends.
+    pub(super) senders: BTreeSet<NodeId>,
+    /// All members that this node knows, the neighbours first. They may repeat.
+    pub(super) members: Vec<Contact>,
+}
 
 /// The keys of one overlay.
 #[derive(Debug)]
@@ -74,11 +89,11 @@ struct Reports {
     unlisted: u32,
 }
 
-impl Membership {
+impl Sealing<'_> {
     /// Starts or ends the sealing as the spec demands, and changes the key after a removal.
-    pub(crate) fn review_seals(&mut self, ctx: &mut Ctx) {
+    pub(crate) fn review(&mut self, ctx: &mut Ctx) {
         let overlay = self.overlay;
-        if !ctx.directory.spec(overlay).is_some_and(is_secret) {
+        if !is_secret(ctx, overlay) {
             self.keyring.own = None;
             self.keyring.plain_ends = None;
             self.keyring.prefetched.clear();
@@ -104,29 +119,24 @@ impl Membership {
 
     /// Requests the keys of newly listed senders, so that their first frames need not wait.
     pub(crate) fn prefetch_keys(&mut self, ctx: &mut Ctx) {
-        let has_programs = !self.programs.sinks.is_empty() || self.has_source();
-        if self.keyring.own.is_none() || !has_programs {
+        if self.keyring.own.is_none() || !self.has_programs {
             return;
         }
 
-        let senders = self.sending_nodes(ctx);
-        let before = std::mem::take(&mut self.keyring.prefetched);
-        for (node, contact) in senders {
-            self.keyring.prefetched.insert(node);
-            if !before.contains(&node) {
-                request(ctx, self.overlay, &contact, KeyStep::WantCurrent);
-            }
+        for &node in self.senders.difference(&self.keyring.prefetched) {
+            request(ctx, self.overlay, &self.contact(node), KeyStep::WantCurrent);
         }
+        self.keyring.prefetched.clone_from(&self.senders);
     }
 
-    pub(crate) fn on_seal_event(&mut self, ctx: &mut Ctx, now: Time, event: &SealEvent) {
+    pub(crate) fn on_event(&mut self, ctx: &mut Ctx, now: Time, event: &SealEvent) {
         match *event {
             SealEvent::Began(ref ends) => {
                 let ends = ends.iter().take(PLAIN_ENDS_MAX).copied().collect();
                 self.keyring.plain_ends = self.keyring.own.is_some().then_some(ends);
             }
             SealEvent::KeyMissing { node, id } if node == ctx.me.id => {
-                let key = own_key(ctx, self.overlay, id);
+                let key = key_source(ctx, self.overlay).key(id);
                 self.command_seals(ctx, SealCommand::Key { node, key });
             }
             SealEvent::KeyMissing { node, id } => match self.keyring.grant(node, id) {
@@ -144,9 +154,15 @@ impl Membership {
         }
     }
 
-    fn on_key_step(&mut self, ctx: &mut Ctx, from: NodeId, step: KeyStep) {
+    /// Handles a message whose permit has been verified and kept.
+    pub(crate) fn on_message(&mut self, ctx: &mut Ctx, from: NodeId, message: KeyMessage) {
         let overlay = self.overlay;
-        match step {
+        // Direct messages to a listed node may have waited for this permit.
+        if message.permit.is_some() && self.senders.contains(&from) {
+            ctx.emit(Event::Members { overlay });
+        }
+
+        match message.step {
             KeyStep::WantCurrent | KeyStep::Want { .. } if !may_read(ctx, overlay, from) => {}
             KeyStep::WantCurrent => {
                 if let Some(id) = self.keyring.own.as_ref().map(|own| own.key.id) {
@@ -158,7 +174,7 @@ impl Membership {
                 let version = ctx.directory.spec(overlay).map_or(0, |spec| spec.version);
                 if let Some(grant) = self.keyring.grant(node, id)
                     && grant.version <= version
-                    && !self.sending_nodes(ctx).contains_key(&node)
+                    && !self.senders.contains(&node)
                 {
                     send(ctx, overlay, from, KeyStep::Grant(Box::new(grant.clone())));
                 }
@@ -211,28 +227,35 @@ impl Membership {
 
     /// Handles one report that a frame of `node` waits for the key `id`, or for the plain ends.
     fn on_missing(&mut self, ctx: &mut Ctx, now: Time, node: NodeId, id: Option<u64>) {
-        let listed = self.sending_nodes(ctx).remove(&node);
-        let reports = self.keyring.count_report(node, id, listed.is_some());
+        let is_listed = self.senders.contains(&node);
+        let reports = self.keyring.count_report(node, id, is_listed);
         if reports.unlisted > REPORTS_MAX {
             return self.give_up(ctx, node, id);
         }
-        if reports.all == WARNING_REPORTS && listed.is_some() {
+        if reports.all == WARNING_REPORTS && is_listed {
             let what = format!(
                 "waits for the key of {}; this node must be in the audience, and reach that one",
                 PeerName(node)
             );
-            self.log(ctx, "warn", &what);
+            self.warn(ctx, &what);
         }
 
         let mut asked = Vec::new();
         if reports.all.is_power_of_two() || reports.all.is_multiple_of(REPEAT_MAX) {
-            asked.push(listed.unwrap_or_else(|| self.senders.contact(node)));
+            asked.push(self.contact(node));
         }
         if id.is_some() && reports.unlisted > 0 {
             let others = self.other_members(ctx, node);
             let count = MEMBERS_ASKED.min(others.len());
             let skipped = (reports.unlisted as usize - 1) * MEMBERS_ASKED;
-            asked.extend(others.iter().cycle().skip(skipped).take(count).cloned());
+            asked.extend(
+                others
+                    .into_iter()
+                    .cycle()
+                    .skip(skipped)
+                    .take(count)
+                    .cloned(),
+            );
         }
 
         let step = id.map_or(KeyStep::WantPlainEnds, |id| KeyStep::Want { node, id });
@@ -249,7 +272,7 @@ impl Membership {
             "skips frames of {}, which has left: no member can open or confirm them",
             PeerName(node)
         );
-        self.log(ctx, "warn", &what);
+        self.warn(ctx, &what);
 
         let ends = Vec::new();
         let command = id.map_or(SealCommand::PlainEnds { node, ends }, |id| {
@@ -260,7 +283,10 @@ impl Membership {
 
     /// Takes a new key, and sends it to the connected holders that remain. The others request it.
     fn change_key(&mut self, ctx: &mut Ctx) {
-        let (overlay, key) = (self.overlay, new_key(ctx, self.overlay));
+        // The generation alone would repeat after the state was restored from a backup.
+        let unique = [ctx.next_generation(), ctx.rng.random(), ctx.rng.random()];
+        let (overlay, key) = (self.overlay, key_source(ctx, self.overlay).new_key(unique));
+
         let before = self.keyring.own.take().map(|own| own.holders);
         let mut holders = before.unwrap_or_default();
         holders.retain(|&node| ctx.is_connected(node) && may_read(ctx, overlay, node));
@@ -274,7 +300,7 @@ impl Membership {
 
     fn pass_own_key(&mut self, ctx: &mut Ctx) {
         let key = self.keyring.own.as_ref().map(|own| own.key);
-        if self.key().is_some() && std::mem::replace(&mut self.keyring.relay_has, key) != key {
+        if self.is_open && std::mem::replace(&mut self.keyring.relay_has, key) != key {
             self.command_seals(ctx, SealCommand::Own(key));
         }
     }
@@ -284,27 +310,34 @@ impl Membership {
         ctx.relay(Command::Seal { overlay, command });
     }
 
-    /// Returns the other nodes at which a listed program sends.
-    fn sending_nodes(&self, ctx: &Ctx) -> BTreeMap<NodeId, Contact> {
-        let senders = census::member_list(self, ctx).senders.into_iter();
-        let others = senders.filter(|sender| sender.node.id != ctx.me.id);
-        others.map(|sender| (sender.node.id, sender.node)).collect()
+    fn warn(&self, ctx: &mut Ctx, what: &str) {
+        ctx.log("warn", "overlay", format!("{} {what}", self.app));
     }
 
-    /// Returns the members that may have a key of `node`, the neighbours first.
-    fn other_members(&self, ctx: &Ctx, node: NodeId) -> Vec<Contact> {
-        let neighbours = self.edges.neighbours().into_iter().map(Contact::bare);
-        let others = neighbours
-            .chain(self.admitted_by().cloned())
-            .chain(self.sending_nodes(ctx).into_values())
-            .chain(self.helper_search.members().iter().cloned());
+    /// Returns `node` with its hint, if one is known.
+    fn contact(&self, node: NodeId) -> Contact {
+        let mut hinted = self
+            .members
+            .iter()
+            .filter(|member| !member.hint.0.is_empty());
+        let known = hinted.find(|member| member.id == node);
+        known.cloned().unwrap_or_else(|| Contact::bare(node))
+    }
 
+    /// Returns the members that may have a key of `node`.
+    fn other_members(&self, ctx: &Ctx, node: NodeId) -> Vec<&Contact> {
         let mut seen = BTreeSet::from([node, ctx.me.id]);
-        others.filter(|other| seen.insert(other.id)).collect()
+        let members = self.members.iter();
+        members.filter(|member| seen.insert(member.id)).collect()
     }
 }
 
 impl FrameKeyring {
+    /// Returns whether this node seals its frames.
+    pub(super) const fn is_active(&self) -> bool {
+        self.own.is_some()
+    }
+
     /// Records that the relay has opened the overlay, and may have no key.
     pub(super) const fn on_relay_opened(&mut self) {
         self.relay_has = None;
@@ -341,26 +374,12 @@ impl Default for FrameKeyring {
     }
 }
 
-/// Handles a message whose permit has been verified and kept.
-pub(crate) fn on_message(
-    membership: Option<&mut Membership>,
-    ctx: &mut Ctx,
-    from: NodeId,
-    message: KeyMessage,
-) {
+/// Answers at a node that has left the overlay or has restarted. Others may still keep its frames.
+pub(crate) fn answer_without_membership(ctx: &mut Ctx, from: NodeId, message: &KeyMessage) {
     let overlay = message.overlay;
-    if let Some(membership) = membership {
-        // Direct messages to a listed node may have waited for this permit.
-        if message.permit.is_some() && membership.keyring.prefetched.contains(&from) {
-            ctx.emit(Event::Members { overlay });
-        }
-        return membership.on_key_step(ctx, from, message.step);
-    }
-
-    // Other nodes may keep the frames of a node that has left the overlay, or has restarted.
     if let KeyStep::Want { node, id } = message.step
         && node == ctx.me.id
-        && ctx.directory.spec(overlay).is_some_and(is_secret)
+        && is_secret(ctx, overlay)
         && may_read(ctx, overlay, from)
     {
         send_own_key(ctx, overlay, [from], id);
@@ -382,14 +401,30 @@ pub(super) fn may_read(ctx: &Ctx, overlay: OverlayId, node: NodeId) -> bool {
     }
 }
 
-fn is_secret(spec: &Spec) -> bool {
-    spec.is_private() || spec.requires(PermitRole::Receive)
+/// Returns whether the audience of `overlay` is narrow.
+pub(super) fn is_secret(ctx: &Ctx, overlay: OverlayId) -> bool {
+    let spec = ctx.directory.spec(overlay);
+    spec.is_some_and(|spec| spec.is_private() || spec.requires(PermitRole::Receive))
+}
+
+fn key_source(ctx: &Ctx, overlay: OverlayId) -> KeySource<'_> {
+    KeySource {
+        node: ctx.me.id,
+        secret: &ctx.config.access.secret,
+        network: &ctx.config.network,
+        overlay,
+    }
 }
 
 fn send_own_key(ctx: &mut Ctx, overlay: OverlayId, to: impl IntoIterator<Item = NodeId>, id: u64) {
     let version = ctx.directory.spec(overlay).map_or(0, |spec| spec.version);
-    let signer = (ctx.me.id, &ctx.config.access.secret);
-    let grant = KeyGrant::sign(signer, overlay, version, own_key(ctx, overlay, id));
+    let source = key_source(ctx, overlay);
+    let grant = KeyGrant::sign(
+        (source.node, source.secret),
+        overlay,
+        version,
+        source.key(id),
+    );
 
     for node in to {
         send(ctx, overlay, node, KeyStep::Grant(Box::new(grant.clone())));

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use opus_core::{Bucket, Contact, NodeId, OverlayId, Time};
+use opus_core::{Bucket, NodeId, OverlayId, Time};
 
 use crate::wire::{Census, Edition, Message, SenderRow};
 
@@ -129,11 +129,6 @@ impl Senders {
     /// Returns whether `parent` has passed a list on to this node.
     pub(crate) fn has_list_from(&self, parent: NodeId) -> bool {
         self.list_from == Some(parent)
-    }
-
-    /// Returns `node` with the hint that the list has for it.
-    pub(super) fn contact(&self, node: NodeId) -> Contact {
-        self.list.census.contact(node)
     }
 
     /// Returns a row for each listed sender, with the hint of its node.

@@ -217,14 +217,12 @@ impl ProgramSender {
         };
 
         let lists = self.data.members();
-        match timeout(PERMIT_TIMEOUT, lists.wait_for(self.overlay, decided)).await {
-            Ok(verdict) => verdict,
-            Err(_) => {
-                let msg = "this member's node has not shown that it may receive; the owner \
-                           admits it with `opus-node app permit`";
-                Err(Fault::new(Code::Denied, msg))
-            }
-        }
+        let verdict = timeout(PERMIT_TIMEOUT, lists.wait_for(self.overlay, decided)).await;
+        verdict.unwrap_or_else(|_| {
+            let msg = "this member's node has not shown that it may receive; ask the owner to add \
+                       it to the audience";
+            Err(Fault::new(Code::Denied, msg))
+        })
     }
 }
 
