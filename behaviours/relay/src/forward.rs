@@ -169,6 +169,7 @@ impl Forward {
             } => self.add_sink(now, overlay, att, Starts::new(&start)),
             Command::SinkGone { overlay, att } => self.remove_sink(now, overlay, att),
             Command::Crowd { overlay, command } => self.on_crowd_command(now, overlay, command),
+            Command::Seal { overlay, command } => self.on_seal_command(now, overlay, command),
             Command::Line(command) => self.on_line_command(now, command),
             Command::Taken { att, frames, .. } => self.taken(now, att, frames),
         }

@@ -8,7 +8,7 @@ use crate::{
     access::{Effect, RootReview},
     apps::sync,
     command::{Ending, Event},
-    membership::{Membership, census},
+    membership::{Membership, census, sealing},
     routes::holders,
     routes::{Offer, Offers, Serving},
 };
@@ -21,6 +21,13 @@ pub(super) fn apply_effects(site: &mut Site, now: Time) {
             Effect::Command(command) => site.ctx.emit(Event::Access(command)),
             Effect::Root { from, announcement } => site.on_announcement(now, from, &announcement),
             Effect::Changed(overlay) => review(site, now, overlay),
+            Effect::Keys(from, message) => {
+                let ctx = &mut site.ctx;
+                match site.memberships.get_mut(message.overlay) {
+                    Some(member) => member.sealing(ctx).on_message(ctx, from, message),
+                    None => sealing::answer_without_membership(ctx, from, &message),
+                }
+            }
             Effect::Warn(msg) => site.ctx.log("warn", "peer", msg),
         }
     }
@@ -69,6 +76,7 @@ fn review(site: &mut Site, now: Time, overlay: OverlayId) {
             census::update(membership, ctx, now);
         }
         membership.configure_mesh(ctx);
+        membership.review_seals(ctx);
     });
     // The node then reviews its replicas' clients, which may outlast the membership.
     let is_service = site

@@ -115,6 +115,10 @@ pub(super) fn confirm(site: &mut Site, now: Time, overlay: OverlayId, att: u32) 
     };
     sender.stage = Stage::Confirmed;
     let (id, receives) = (sender.id, sender.program.receives);
+    if programs.confirmed().count() == 1 {
+        let (membership, ctx) = site.membership(overlay);
+        membership.sealing(ctx).retire_shared_key(ctx);
+    }
     site.confirm_attachment(att, overlay, id);
     let (membership, ctx) = site.membership(overlay);
     if receives {
