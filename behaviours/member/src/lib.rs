@@ -22,6 +22,7 @@
 mod admission;
 mod certificate;
 mod charter;
+pub mod fuzz;
 mod gossip;
 mod guests;
 mod logins;

@@ -16,6 +16,7 @@ pub const TARGETS: &[Target] = &[
     ("kademlia_records", records),
     ("length_prefixes", length_prefixes),
     ("member_exchange", crate::admission::fuzz::stranger),
+    ("roster_statements", opus_member::fuzz::statements),
     ("roster_wire", roster_message),
     ("state_wire", opus_store::fuzz::messages),
     ("survey_wire", crate::survey::merge::fuzz_reply),

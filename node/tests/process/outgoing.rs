@@ -98,7 +98,7 @@ async fn start_server() -> u16 {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs opus-apphost"]
-async fn private_service_needs_named_hosts_and_a_stored_permit() {
+async fn private_service_needs_its_audience_or_named_hosts_and_a_permit() {
     const URL: &str = "http://db.opus";
     let bench = with_caller();
     let host = bench.local("a", "").await;
@@ -111,7 +111,7 @@ async fn private_service_needs_named_hosts_and_a_stored_permit() {
     let named = Caller::deploy(&bench, "named", "--private").await;
     let open = Caller::deploy(&bench, "open", "").await;
 
-    let fix = ["app permit db.", "--role connect", "forward db."];
+    let fix = ["app access db.", "--add"];
     named.fails(URL, DENIED, &fix).await;
 
     let node = format!("--node {}", host.id().await);
@@ -119,9 +119,13 @@ async fn private_service_needs_named_hosts_and_a_stored_permit() {
     let line = format!("forward db 0 --permit {}", bench.text(&line).await);
     drop(Running::ready(&bench, "a", &line).await);
     assert_has(&named.call(URL).await, "private data");
-    open.fails(URL, DENIED, &["named hosts", "--host"]).await;
+    open.fails(URL, DENIED, &fix).await;
 
     let line = format!("--socket b/s app revoke db --key k {node}");
     bench.json(&line).await;
     until("a denial", async || named.call(URL).await.contains(DENIED)).await;
+
+    let line = format!("--socket b/s app access db --key k --add {}", host.id().await);
+    bench.json(&line).await;
+    until("an answer", async || open.call(URL).await.contains("private data")).await;
 }

@@ -10,7 +10,7 @@ use opus_site::Site;
 
 use crate::service::{checks::bad, ctx::ServiceCtx};
 
-/// Fails if a gateway lacks a permit, or if a private replica has a public spec.
+/// Fails if a gateway is outside the audience, or if a private replica has a public spec.
 pub(super) async fn check(ctx: &ServiceCtx) -> Result<Option<Check>, Stopped> {
     let settings = ctx.process.settings.as_ref();
     let gates = settings.map(|it| it.watch().borrow().frontends.gateway.clone());
@@ -28,8 +28,8 @@ fn refused_gateway(site: &Site, store: &PermitStore, app: &AppRef) -> Option<Che
     let permits = store.of_service(service, PermitScope::All);
     let refusal = site.check_client(service, &permits).err()?;
     let cause = format!("the gateway for {app} refuses its clients: {refusal}");
-    let fix = format!("run this once to store a permit: opus-node forward {app} 0 --permit PERMIT");
-    Some(bad("permits", cause, fix))
+    let fix = "ask the service's owner to admit this machine, or remove the entry";
+    Some(bad("permits", cause, fix.to_owned()))
 }
 
 fn public_spec(site: &Site) -> Option<Check> {

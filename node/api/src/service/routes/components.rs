@@ -33,18 +33,6 @@ pub(super) async fn may_use_permits(
     Ok(is_named.await?)
 }
 
-/// Adds the fix to the `denial` of a hosted component's call to `service`.
-pub(super) fn explain(mut denial: Fault, service: &AppRef, may_use_permits: bool) -> Fault {
-    if may_use_permits {
-        return denial.help(format!(
-            "run this once at this host to store it: opus-node forward {service} 0 --permit PERMIT"
-        ));
-    }
-
-    denial.msg = format!("{service} is private, and only a component with named hosts has permits");
-    denial.help("deploy the component with --state or --private, and name its hosts with --host")
-}
-
 fn names_host(spec: &Spec, node: NodeId) -> bool {
     spec.requires(PermitRole::Serve) && spec.may_be_hosted_by(node)
 }

@@ -135,14 +135,13 @@ pub(super) async fn service_of(
     let given = given.as_deref().map(Permit::input_bytes);
     let store = &ctx.process.permits;
     let caller = conn.peer.scope.as_deref().unwrap_or_default();
-    let may_use_permits = || components::may_use_permits(ctx, caller, app);
     let stored = match conn.peer.role {
         Role::Admin => store.of_service(service.overlay, PermitScope::All),
         Role::App => store.of_service(service.overlay, PermitScope::User(conn.peer.uid)),
         // Components run as the node's user, but act for an application's owner.
         Role::Component => {
             let mut stored = store.of_service(service.overlay, PermitScope::All);
-            if !stored.is_empty() && !may_use_permits().await? {
+            if !stored.is_empty() && !components::may_use_permits(ctx, caller, app).await? {
                 stored.clear();
             }
             stored
@@ -153,14 +152,7 @@ pub(super) async fn service_of(
         .filter(|it| conn.peer.role != Role::Component && !stored.contains(it));
     let permits = given.iter().cloned().chain(stored).collect();
     let verdict = ctx.tunnels.authorize(&service, permits).await;
-    match verdict.map_err(refused) {
-        // Only a hosted process can name another application than its own.
-        Err(fault) if fault.code == Code::Denied && !["", app].contains(&caller) => {
-            let may_use_permits = may_use_permits().await?;
-            return Err(components::explain(fault, &service.app, may_use_permits));
-        }
-        verdict => verdict?,
-    }
+    verdict.map_err(refused)?;
     if let Some(Ok(permit)) = new.map(|it| Permit::decode(it)) {
         let app = service.app.clone();
         let valid = move |core: &mut Core| core.is_valid_permit(&app, &permit).then_some(permit);
