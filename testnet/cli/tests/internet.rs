@@ -78,6 +78,12 @@ fn homes_exchange_files_through_routers_with_random_ports() {
 }
 
 #[test]
+#[ignore = "needs routers; measures time"]
+fn homes_exchange_keys_and_sealed_files_through_a_helper() {
+    passes("sealed");
+}
+
+#[test]
 #[ignore = "needs routers; only waits"]
 fn status_reports_whether_strangers_can_dial() {
     passes_beside_others("reach");

@@ -71,6 +71,8 @@ cases! {
         "two homes whose routers keep ports connect directly: 20 MB";
     "random-ports", 60, frames::random_ports,
         "two homes whose routers use random ports exchange 5 MB";
+    "sealed", 60, frames::sealed,
+        "two such homes exchange 5 MB for a narrow audience, through a helper outside it";
     "mixed-routers", 60, frames::mixed_routers,
         "a home whose router keeps ports and one with random ports exchange 5 MB";
     "carrier", 60, frames::carrier,

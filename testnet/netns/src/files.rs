@@ -91,6 +91,18 @@ impl Bed {
         bytes: usize,
         limit: Duration,
     ) -> anyhow::Result<Duration> {
+        self.send_with(from, to, bytes, limit, "").await
+    }
+
+    /// The same with further `flags` for the subscribers.
+    pub(crate) async fn send_with(
+        &self,
+        from: &str,
+        to: &[&str],
+        bytes: usize,
+        limit: Duration,
+        flags: &str,
+    ) -> anyhow::Result<Duration> {
         let sent = noise(bytes);
         fs::write(directory(from).join("sent"), &sent)?;
         let patience = scaled(limit).as_secs();
@@ -101,8 +113,8 @@ impl Bed {
         let mut transfers = vec![self.start_transfer(from, &publish)?];
         for host in to {
             drop(fs::remove_file(directory(host).join("received")));
-            transfers
-                .push(self.start_transfer(host, &format!("subscribe {FILES} --out received"))?);
+            let subscribe = format!("subscribe {FILES} --out received {flags}");
+            transfers.push(self.start_transfer(host, subscribe.trim_end())?);
         }
         let begun = Instant::now();
         let mut outputs = Vec::new();

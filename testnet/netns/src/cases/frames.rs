@@ -8,6 +8,8 @@ use super::MB;
 use crate::{
     Bed, Fault, Home, Line,
     Nat::{RandomPort, SamePort},
+    bed::directory,
+    files::FILES,
 };
 
 pub(super) async fn direct(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
@@ -24,6 +26,26 @@ pub(super) async fn direct(bed: &mut Bed, limit: Duration) -> anyhow::Result<Dur
 pub(super) async fn random_ports(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
     let homes = [Home::new("a", RandomPort, 1), Home::new("b", RandomPort, 1)];
     exchange(bed, Line::V4, homes, 5 * MB, limit).await
+}
+
+pub(super) async fn sealed(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
+    let homes = [Home::new("a", RandomPort, 1), Home::new("b", RandomPort, 1)];
+    bed.build(3, Line::V4, &homes)?;
+    bed.start_all().await?;
+
+    let spec = "kind = \"multicast\"\nversion = 1\n[sla]\nreliability = 1.0\n\
+                [access]\nsend = \"any\"\nreceive = \"owner\"\n";
+    bed.deploy_specs("a1", &[(FILES, spec)]).await?;
+    let [key, copy] = ["a1", "b1"].map(|host| directory(host).join("owner.key"));
+    std::fs::copy(key, copy)?;
+
+    let sending = bed.send_with("a1", &["b1"], 5 * MB, limit, "--key owner.key");
+    let took = sending.await?;
+    ensure!(
+        !bed.is_direct("a1", "b1").await?,
+        "the homes have met directly"
+    );
+    Ok(took)
 }
 
 pub(super) async fn mixed_routers(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
