@@ -374,6 +374,7 @@ fn logins_reach_new_members_and_end_with_an_expulsion() {
         name: None,
         code: Some("0123456789ab".to_owned()),
         at_s: 9,
+        is_guest: false,
     };
     let later = Statement::sign(key().network(), &[1; 32], id(2), claim);
     host.1.accept(9, later, None).unwrap();

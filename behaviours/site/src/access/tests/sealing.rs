@@ -1,6 +1,6 @@
 //! Which nodes get the keys of frames. The tests play the part of the relay.
 
-use opus_apps::{Access, Allowed, AppKind, Permit, PermitRole};
+use opus_apps::{Access, AppKind, Audience, Permit, PermitRole};
 use opus_core::{OverlayId, Wire, codec, testing::Golden};
 use opus_relay::{PlainEnd, SealCommand, SealEvent, SealKey};
 
@@ -11,8 +11,8 @@ use crate::{
 };
 
 const NARROW: Access = Access {
-    send: Allowed::Any,
-    receive: Allowed::Owner,
+    send: Audience::ANY,
+    receive: Audience::OWNER,
     ..Access::OWNER_ONLY
 };
 
@@ -115,8 +115,8 @@ fn only_the_audience_gets_the_key() {
 #[test]
 fn private_service_seals_the_frames_between_its_replicas() {
     let private = Access {
-        serve: Allowed::Owner,
-        connect: Allowed::Owner,
+        serve: Audience::OWNER,
+        connect: Audience::OWNER,
         ..Access::default()
     };
     let mut world = World::new(AppKind::Service, Some(private));
@@ -147,7 +147,7 @@ fn wide_application_has_no_keys_until_it_is_narrow() {
     world.update(Some(NARROW));
     assert!(world.own_key(0).is_some());
     world.update(Some(Access {
-        receive: Allowed::Any,
+        receive: Audience::ANY,
         ..NARROW
     }));
     assert_eq!(world.own_key(0), None);
