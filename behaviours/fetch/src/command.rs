@@ -69,6 +69,8 @@ pub struct HostingTerms {
     pub origin: NodeId,
     /// The only nodes that may hold the content, if it is private.
     pub hosts: Option<BTreeSet<NodeId>>,
+    /// The guests of a closed network, which hold no content.
+    pub guests: BTreeSet<NodeId>,
     /// The root of the service.
     pub root: Option<Contact>,
     /// The root's epoch. It also changes when the root restarts, and so has lost its table.
@@ -89,8 +91,7 @@ pub struct HostingTerms {
 
 impl HostingTerms {
     pub(crate) fn allows(&self, node: NodeId) -> bool {
-        self.hosts
-            .as_ref()
-            .is_none_or(|hosts| hosts.contains(&node))
+        let hosts = self.hosts.as_ref();
+        hosts.is_none_or(|hosts| hosts.contains(&node)) && !self.guests.contains(&node)
     }
 }

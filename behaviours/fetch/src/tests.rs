@@ -57,6 +57,7 @@ impl Volunteers {
             copies,
             origin: node(0),
             hosts: None,
+            guests: [].into(),
             root: Some(Contact::bare(node(0))),
             epoch: 1,
             duty: HolderDuty::Spare,
@@ -368,6 +369,17 @@ fn strangers_get_neither_private_pieces_nor_rosters_nor_logs() {
         }
         assert_eq!(all.net.events.len(), events);
     }
+}
+
+#[test]
+fn guest_gets_no_piece_of_a_site_that_any_member_may_hold() {
+    let mut all = Volunteers::new(4, 3);
+    all.terms.guests = [node(1), node(3)].into();
+    assert_eq!(all.run(10), [node(2)]);
+
+    let request = Subject::Transfer(MANIFEST, TransferStep::Get(1));
+    all.net.receive(node(2), node(1), Message(APP, request));
+    assert!(all.net.events.is_empty());
 }
 
 #[test]

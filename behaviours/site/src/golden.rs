@@ -119,6 +119,7 @@ fn permit_messages_match_their_golden_bytes() {
                 permit: Some(Box::new(permit())),
                 root: Some(Box::new(announcement())),
             },
+            access::tests::sealing::key_message(),
         ])
         .check();
 }

@@ -125,7 +125,13 @@ async fn private_service_needs_its_audience_or_named_hosts_and_a_permit() {
     bench.json(&line).await;
     until("a denial", async || named.call(URL).await.contains(DENIED)).await;
 
-    let line = format!("--socket b/s app access db --key k --add {}", host.id().await);
+    let line = format!(
+        "--socket b/s app access db --key k --add {}",
+        host.id().await
+    );
     bench.json(&line).await;
-    until("an answer", async || open.call(URL).await.contains("private data")).await;
+    until("an answer", async || {
+        open.call(URL).await.contains("private data")
+    })
+    .await;
 }

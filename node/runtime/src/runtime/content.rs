@@ -151,6 +151,7 @@ impl ContentControl<'_> {
             copies: content.copies.into(),
             origin: content.node.0,
             hosts: spec.requires(PermitRole::Serve).then(|| hosts.collect()),
+            guests: ctx.site().roster().guests.clone(),
             root: row.root.cloned(),
             epoch: row.epoch,
             duty,

@@ -10,11 +10,13 @@ use crate::{
     access::{KeyGrant, KeyMessage, KeyStep, Message, frame_keys::PLAIN_ENDS_MAX},
 };
 
-const NARROW: Access = Access {
-    send: Audience::ANY,
-    receive: Audience::OWNER,
-    ..Access::OWNER_ONLY
-};
+fn narrow() -> Access {
+    Access {
+        send: Audience::ANY,
+        receive: Audience::OWNER,
+        ..Access::OWNER_ONLY
+    }
+}
 
 fn reader(node: u8) -> Permit {
     permit(node, PermitRole::Receive, 1, None)
@@ -32,7 +34,7 @@ pub(crate) fn key_message() -> Message {
 impl World {
     /// Node 0 sends, and the nodes 1 and 2 receive with these permits.
     fn streaming(kind: AppKind, second: Permit) -> Self {
-        let mut world = Self::new(kind, Some(NARROW));
+        let mut world = Self::new(kind, Some(narrow()));
         world.attach(0, 1, Role::Source, &[]);
         world.attach(1, 1, Role::Sink, &[reader(1)]);
         world.attach(2, 1, Role::Sink, &[second]);
@@ -119,9 +121,9 @@ fn private_service_seals_the_frames_between_its_replicas() {
         connect: Audience::OWNER,
         ..Access::default()
     };
+    let serial = private.serial;
     let mut world = World::new(AppKind::Service, Some(private));
     for at in [0, 1] {
-        let serial = private.serial;
         world.attach(
             at,
             1,
@@ -144,11 +146,11 @@ fn wide_application_has_no_keys_until_it_is_narrow() {
         (vec![], vec![])
     );
 
-    world.update(Some(NARROW));
+    world.update(Some(narrow()));
     assert!(world.own_key(0).is_some());
     world.update(Some(Access {
         receive: Audience::ANY,
-        ..NARROW
+        ..narrow()
     }));
     assert_eq!(world.own_key(0), None);
 }
@@ -158,7 +160,7 @@ fn key_changes_after_a_revocation_or_an_expiry() {
     let removals: [fn(&mut World); 2] = [
         |world| {
             world.spec.revoked.insert(id(2));
-            world.update(Some(NARROW));
+            world.update(Some(narrow()));
         },
         |world| world.net.run_for(200 * SECOND),
     ];
@@ -166,7 +168,7 @@ fn key_changes_after_a_revocation_or_an_expiry() {
         let expiring = permit(2, PermitRole::Receive, 1, Some(100));
         let mut world = World::streaming(AppKind::Multicast, expiring);
         let first = world.own_key(0).unwrap();
-        world.update(Some(NARROW));
+        world.update(Some(narrow()));
         assert_eq!(world.own_key(0), Some(first));
 
         remove(&mut world);
@@ -190,7 +192,7 @@ fn node_supplies_earlier_keys_after_it_has_left() {
 
 #[test]
 fn members_pass_a_key_on_only_after_its_sender_has_left() {
-    let mut world = World::new(AppKind::MultiSender, Some(NARROW));
+    let mut world = World::new(AppKind::MultiSender, Some(narrow()));
     world.attach(1, 1, Role::Peer, &[reader(1)]);
     world.attach(0, 1, Role::Source, &[]);
     let key = world.own_key(0).unwrap();
@@ -234,7 +236,7 @@ fn key_from_another_node_needs_the_senders_signature() {
 
 #[test]
 fn frames_are_given_up_only_after_their_sender_has_left() {
-    let mut world = World::new(AppKind::MultiSender, Some(NARROW));
+    let mut world = World::new(AppKind::MultiSender, Some(narrow()));
     world.attach(1, 1, Role::Peer, &[reader(1)]);
     world.attach(0, 1, Role::Source, &[]);
 
@@ -268,7 +270,7 @@ fn receiver_gets_the_senders_plain_ends() {
 
 #[test]
 fn peer_without_a_permit_is_outside_the_audience() {
-    let mut world = World::new(AppKind::MultiSender, Some(NARROW));
+    let mut world = World::new(AppKind::MultiSender, Some(narrow()));
     world.attach(0, 1, Role::Peer, &[reader(0)]);
     world.attach(1, 1, Role::Peer, &[reader(1)]);
     world.attach(2, 1, Role::Source, &[]);

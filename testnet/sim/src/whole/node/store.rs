@@ -210,6 +210,7 @@ impl MemoryStore {
             copies: content.copies.into(),
             origin: content.node.0,
             hosts: None,
+            guests: [].into(),
             root: row.root.cloned(),
             epoch: row.epoch,
             duty: if facts.is_origin {
