@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr};
 use data_encoding::BASE32_NOPAD;
 use opus_core::OverlayId;
 
-use crate::{pasted, spec::check_label};
+use crate::{label::check_label, pasted};
 
 /// Length of an owner's key in base32: 32 bytes at 5 bits per character.
 const OWNER_LETTERS: usize = 52;
@@ -119,11 +119,6 @@ pub fn overlay_of(name: &str, owner: &[u8; 32]) -> OverlayId {
     let hash = hasher.finalize();
     let first = hash.as_bytes().first_chunk().expect("a hash has 32 bytes");
     OverlayId(u64::from_le_bytes(*first))
-}
-
-/// Returns whether an application may have this name.
-pub fn is_short_name(name: &str) -> bool {
-    check_label("name", name).is_ok()
 }
 
 fn parse_owner(text: &str) -> Result<[u8; 32], AppRefError> {

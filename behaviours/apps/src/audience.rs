@@ -15,10 +15,7 @@ use std::{collections::BTreeSet, fmt, str::FromStr};
 
 use opus_core::NodeId;
 
-use crate::{appref::is_short_name, peer::PeerName, roster_view::RosterView};
-
-/// The words that no machine, group or claim may have as its name.
-pub const RESERVED_NAMES: [&str; 5] = ["members", "anyone", "owner", "all", "any"];
+use crate::{label::is_group_name, peer::PeerName, roster_view::RosterView};
 
 /// Maximum machines and groups in one audience. So many ids take 3,400 of a spec's 8,192 bytes.
 pub const AUDIENCE_MAX: usize = 64;
@@ -179,11 +176,6 @@ impl FromStr for Audience {
         }
         audience.check().map(|()| audience)
     }
-}
-
-/// Returns whether a group may have this name: a short name that is not reserved, and no peer id.
-pub fn is_group_name(name: &str) -> bool {
-    is_short_name(name) && !RESERVED_NAMES.contains(&name) && !name.contains("12d3k")
 }
 
 #[cfg(test)]

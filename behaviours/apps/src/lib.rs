@@ -20,6 +20,7 @@ mod delivery;
 mod document;
 mod error;
 mod grant;
+mod label;
 pub mod pasted;
 mod peer;
 mod permit;
@@ -35,13 +36,14 @@ pub use opus_model::availability::Consistency;
 
 pub use self::{
     access::{Access, PermitRole, REVOKED_MAX},
-    appref::{AppRef, AppRefError, is_short_name, overlay_of},
-    audience::{AUDIENCE_MAX, Audience, AudienceError, Circle, RESERVED_NAMES, is_group_name},
+    appref::{AppRef, AppRefError, overlay_of},
+    audience::{AUDIENCE_MAX, Audience, AudienceError, Circle},
     content::{COPIES_MAX, Content, ContentKind, HostPermit, Release, Rollout},
     delivery::{Behind, Delivery},
     document::{SPEC_BYTES_MAX, SpecFile},
     error::SpecError,
     grant::{GrantClaim, SignedGrant},
+    label::{RESERVED_NAMES, is_group_name, is_short_name},
     peer::PeerName,
     permit::{EXPIRY_TOLERANCE_S, Permit, PermitClaim, PermitError, Proof},
     roster_view::{NameRecord, NameTaken, RosterView},

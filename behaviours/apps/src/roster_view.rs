@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use opus_core::{NodeId, OverlayId};
 
-use crate::{audience::RESERVED_NAMES, peer::PeerName};
+use crate::{label::RESERVED_NAMES, peer::PeerName};
 
 /// A summary of the roster, whose limits bound it. The default is that of an open network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

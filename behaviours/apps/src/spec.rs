@@ -19,6 +19,7 @@ use crate::{
     delivery::Delivery,
     error::{SpecError, check_range},
     grant::SignedGrant,
+    label::check_label,
     state::StateTable,
 };
 
@@ -67,7 +68,7 @@ pub struct Spec {
     pub delivery: Option<Delivery>,
     /// The audience of each role. With `None`, each is `any`.
     pub access: Option<Access>,
-    /// The nodes that take no role, whatever their permits. The list is part of `[access]`, and needs that table.
+    /// The nodes that take no role, whatever their permits. The list is part of `[access]`.
     pub revoked: BTreeSet<NodeId>,
     /// The files of a hosted service. Its component is then the manifest's digest as a native
     /// program, which the signed form requires.
@@ -427,21 +428,6 @@ impl AppKind {
             Self::Service => "service",
         }
     }
-}
-
-/// Checks that an application or region name is a DNS label of at most 32 characters.
-pub(crate) fn check_label(field: &str, text: &str) -> Result<(), SpecError> {
-    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    let problem = if text.is_empty() || text.len() > 32 {
-        "must have 1 to 32 letters"
-    } else if !text.bytes().all(is_allowed) {
-        "may only have a-z, 0-9 and -"
-    } else if text.starts_with('-') || text.ends_with('-') {
-        "must not begin or end with -"
-    } else {
-        return Ok(());
-    };
-    Err(SpecError::field(field, problem))
 }
 
 fn check_rows(field: &str, count: usize) -> Result<(), SpecError> {

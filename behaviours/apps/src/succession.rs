@@ -34,8 +34,8 @@ impl Spec {
         self.write_out_access();
     }
 
-    /// Returns whether this is `present` with the defaults of a first version, and so comes from the
-    /// same file. Scripts sign and deploy theirs at each start.
+    /// Returns whether this is `present` with the defaults of a first version, and so comes from
+    /// the same file. Scripts sign and deploy theirs at each start.
     pub fn repeats(&self, present: &Self) -> bool {
         let mut completed = present.clone();
         let senders = completed

@@ -196,8 +196,8 @@ impl GuestList {
         uses.count() > 1 || open.any(|code| code.id() == id)
     }
 
-    /// Returns whether `ticket` would change anything for `node`. An admitted node has only lost its
-    /// certificate, unless it is a guest with the code of a member.
+    /// Returns whether `ticket` would change anything for `node`. An admitted node has only lost
+    /// its certificate, unless it is a guest with the code of a member.
     pub(crate) fn needs_use(&self, node: NodeId, ticket: &Ticket) -> bool {
         let is_for_members = |code: &Invitation| code.digest == ticket.digest() && !code.is_guest;
         self.guest(node)

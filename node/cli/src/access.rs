@@ -177,7 +177,8 @@ impl AudienceChange<'_> {
                 note(&message);
             } else if stays {
                 return Err(Failure::failed(message).unchanged().help(format!(
-                    "remove what includes it, or bar one machine: opus-node app revoke {app} --node PEER"
+                    "remove what includes it, or bar one machine: \
+                     opus-node app revoke {app} --node PEER"
                 )));
             }
         }

@@ -49,7 +49,8 @@ pub(super) enum AppCommand {
     Retire {
         /// Application, as name or name.owner
         app: String,
-        /// Key file of the owner, or of the network if the owner's is lost [default: the one that share and deploy create]
+        /// Key file of the owner, or of the network if the owner's is lost [default: the one that
+        /// share and deploy create]
         #[arg(long, value_name = "FILE")]
         key: Option<PathBuf>,
         /// Show the result without applying it
@@ -106,7 +107,8 @@ pub(super) struct SignedArgs {
     /// WebAssembly program to upload; other nodes fetch it from this one
     #[arg(long)]
     pub(super) program: Option<PathBuf>,
-    /// Key file of the owner [default: the one that share and deploy create, or one beside the file]
+    /// Key file of the owner [default: the one that share and deploy create, or one beside
+    /// the file]
     #[arg(long, value_name = "FILE")]
     pub(super) key: Option<PathBuf>,
     /// If the name has another owner, make a namesake that only its full name reaches

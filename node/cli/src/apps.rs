@@ -99,10 +99,12 @@ fn init(
 fn template(name: &str, kind: AppKind) -> String {
     let senders = match kind {
         AppKind::Multicast | AppKind::Unicast => {
-            "# send = \"owner\"  # publishers\n# receive = \"any\"  # subscribers; any: all but guests"
+            "# send = \"owner\"  # publishers\n\
+             # receive = \"any\"  # subscribers; any: all but guests"
         }
         AppKind::MultiSender => {
-            "# send = \"any\"  # publishers; any: all but guests\n# receive = \"any\"  # subscribers"
+            "# send = \"any\"  # publishers; any: all but guests\n\
+             # receive = \"any\"  # subscribers"
         }
         AppKind::Service => {
             "# serve = \"owner\"  # replicas\n# connect = \"any\"  # clients; any: all but guests"

@@ -143,3 +143,21 @@ impl Population {
         }
     }
 }
+
+/// [`find_node`] for each of `texts`, which will work for the user. Errors: one is a guest.
+pub(super) async fn find_grantees(
+    client: &Client,
+    texts: &[String],
+) -> Result<Vec<PeerName>, Failure> {
+    let mut nodes = Vec::new();
+    for text in texts {
+        let node = find_node(client, text, true).await?;
+        if Population::read(client).await?.view.guests.contains(&node) {
+            return Err(Failure::usage(format!(
+                "{text} is a guest, which holds and forwards nothing"
+            )));
+        }
+        nodes.push(PeerName(node));
+    }
+    Ok(nodes)
+}

@@ -69,8 +69,8 @@ pub(super) struct DeployArgs {
     /// Admit only the owner, until `app access` adds others. A narrow audience stays as it is
     #[arg(long, conflicts_with = "to")]
     private: bool,
-    /// Node that may hold the content, or that keeps the store; may be repeated [default: as before;
-    /// at first this node with a narrow audience or --state, and else any willing ones]
+    /// Node that may hold the content, or that keeps the store; may be repeated [default: as
+    /// before; at first this node with a narrow audience or --state, and else any willing ones]
     #[arg(long, value_name = "PEER")]
     host: Vec<String>,
     /// Give the component a replicated store, which its hosts can read and forge. Updates keep it
@@ -114,7 +114,7 @@ pub(super) async fn deploy(
     let given = args.release.read()?;
     let package = args.package(&given)?;
     let client = connect(global).await?;
-    let hosts = super::identify::find_grantees(&client, &args.host).await?;
+    let hosts = super::audience::find_grantees(&client, &args.host).await?;
     let users = args.audience.resolve(&client).await?;
     let owner = match package {
         Some(_) => Owner::open(args.key.as_deref())?,

@@ -100,7 +100,7 @@ pub(super) async fn gateway(
         let (key, value) = match command {
             GatewayCommand::Add(new) => {
                 deadline += CERTIFICATE_WAIT;
-                let peers = super::identify::find_grantees(&client, &new.with).await?;
+                let peers = super::audience::find_grantees(&client, &new.with).await?;
                 let app = new.access.enter(&client, &new.app).await?;
                 require_choice(&client, &app, new).await?;
                 (

@@ -94,7 +94,8 @@ pub(super) async fn group(
 pub(super) fn parse_group(text: &str) -> Result<String, &'static str> {
     let name = names::folded(&pasted::bare(text));
     is_group_name(&name).then_some(name).ok_or(
-        "a group's name has 1 to 32 of a-z, 0-9 and -, and is not members, anyone, any, owner or all",
+        "a group's name has 1 to 32 of a-z, 0-9 and -, and is not members, anyone, any, owner \
+         or all",
     )
 }
 

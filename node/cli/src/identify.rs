@@ -20,7 +20,6 @@ use serde_json::json;
 
 use super::{
     args::{Global, IdArgs, IdCommand},
-    audience::Population,
     connect::{connect, is_for_next_start, names_node},
     executor::blocking,
     exit::{Exit, Failure},
@@ -67,24 +66,6 @@ pub(super) async fn find_node(
         note(&format!("{text} is {}", PeerName(node)));
     }
     Ok(node)
-}
-
-/// [`find_node`] for each of `texts`, which will work for the user. Errors: one is a guest.
-pub(super) async fn find_grantees(
-    client: &Client,
-    texts: &[String],
-) -> Result<Vec<PeerName>, Failure> {
-    let mut nodes = Vec::new();
-    for text in texts {
-        let node = find_node(client, text, true).await?;
-        if Population::read(client).await?.view.guests.contains(&node) {
-            return Err(Failure::usage(format!(
-                "{text} is a guest, which holds and forwards nothing"
-            )));
-        }
-        nodes.push(PeerName(node));
-    }
-    Ok(nodes)
 }
 
 /// Reads the nodes that lose a right. Peer ids have no checksum, and a mistyped one would leave the

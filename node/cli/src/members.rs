@@ -133,9 +133,12 @@ pub(super) async fn check_machine_name(
     } else {
         return Ok(());
     };
-    Err(Failure::failed(format!("{name} is the name of {bearer}")).unchanged().help(format!(
-        "choose another name; or free an application's: opus-node name {name} --forget --key NETWORK_KEY"
-    )))
+    Err(Failure::failed(format!("{name} is the name of {bearer}"))
+        .unchanged()
+        .help(format!(
+            "choose another name; or free an application's: \
+         opus-node name {name} --forget --key NETWORK_KEY"
+        )))
 }
 
 /// A machine's name and id, for messages.

@@ -148,7 +148,8 @@ async fn assign(
     client.amend_network(&amend).await?;
 
     note(
-        "a machine that has pinned this name keeps its pin, until `opus-node name NAME --forget` there",
+        "a machine that has pinned this name keeps its pin, until \
+         `opus-node name NAME --forget` there",
     );
     let app = owner.map(|_| full);
     output.done(&json!({"name": name, "app": app}), |to| match &app {

@@ -118,7 +118,7 @@ impl Owner {
     pub(super) async fn find_default(client: &Client, name: &str) -> Option<(Self, OwnedApp)> {
         let owner = Self::load_default().ok()??;
         let full = owner.app(name).ok()?.to_string();
-        // A short name means what the node resolves it to, which may be another owner's application.
+        // The node may resolve a short name to another owner's application.
         if name != full && view_of(client, name).await.ok()?.app != full {
             return None;
         }
@@ -298,7 +298,7 @@ impl Owner {
         Ok(signed.encode())
     }
 
-    /// Gives `app` the audience of `--to`, if that narrows a wide one. Errors: it differs otherwise.
+    /// Gives `app` the audience of `--to`, if that narrows a wide one. Errors: another differs.
     pub(super) async fn restrict(
         &self,
         client: &Client,
@@ -377,8 +377,8 @@ pub(super) async fn check_name(client: &Client, app: &AppRef) -> Result<(), Fail
     };
 
     Err(Failure::new(Exit::Denied, taken).unchanged().help(
-        "choose another name, or pass that key with --key; --separate makes a namesake that only its \
-         full name reaches",
+        "choose another name, or pass that key with --key; --separate makes a namesake that only \
+         its full name reaches",
     ))
 }
 

@@ -46,7 +46,8 @@ pub(super) struct TicketArgs {
     #[arg(long)]
     guest: bool,
     /// End the code with this id; nodes that used it stay
-    #[arg(long, value_name = "ID", conflicts_with_all = ["uses", "expires", "label", "group", "guest"])]
+    #[arg(long, value_name = "ID")]
+    #[arg(conflicts_with_all = ["uses", "expires", "label", "group", "guest"])]
     #[arg(value_parser = opus_apps::pasted::parse::<String>)]
     pub(super) cancel: Option<String>,
     #[command(flatten)]

@@ -198,9 +198,7 @@ impl Tunnels {
         service: &Subscription,
         permits: Vec<Vec<u8>>,
     ) -> Result<(), Refusal> {
-        if permits.is_empty() && !service.is_private() {
-            return Ok(());
-        }
+        let needs_spec = !permits.is_empty() || service.is_private();
         let deadline = Instant::now() + SPEC_WAIT;
         loop {
             let app = service.app.clone();
@@ -210,6 +208,7 @@ impl Tunnels {
                 .ask(move |core| core.admit_client(&app, &permits))
                 .await
             {
+                Ok(Err(Refusal::NotFound(_))) if !needs_spec => return Ok(()),
                 Ok(Err(Refusal::NotFound(_))) if Instant::now() < deadline => {
                     sleep(SPEC_INTERVAL).await;
                 }

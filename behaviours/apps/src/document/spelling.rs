@@ -1,7 +1,7 @@
 //! Other spellings in a spec's TOML that have only one possible meaning.
 //!
 //! [`normalize`] rewrites them before the spec is validated: `"MULTICAST"`, `"multi_sender"`,
-//! `"120"`, `120.0`, `"2 s"`, `"0,99"`, `"99 %"`, `"yes"`, `Latency-MS`, and an audience as an array.
+//! `"120"`, `120.0`, `"2 s"`, `"0,99"`, `"99 %"`, `"yes"`, `Latency-MS`, and arrays of names.
 //! It leaves all other values as they are, so that errors quote what the owner wrote. Signed specs
 //! have only one spelling.
 

@@ -71,7 +71,7 @@ fn error_names_invalid_key_of_a_table() {
         ("delivery.behind = \"drop\"", "delivery.behind must be wait"),
         ("delivery.patience_ms = 0", "delivery.patience_ms must be"),
         ("delivery.keep_kib = 9999999", "delivery.keep_kib must be"),
-        ("access.send = \"me\"", "access.send must be owner or any"),
+        ("access.send = \"m e\"", "access.send"),
         ("access.connect = \"owner\"", "access.connect needs"),
         ("access.revoked = [\"12D3KooW\"]", "must be a whole peer id"),
         ("access.sent = \"owner\"", "did you mean access.send?"),
@@ -138,7 +138,8 @@ fn next_version_must_keep_existing_tables() {
     assert!(!follows("[access]", ""));
     assert!(!follows(&complete, COMPLETE));
     assert!(!follows("delivery.keep_kib = 1", ""));
-    assert!(follows("access.send = \"owner\"", "[access]"));
+    assert!(!follows("access.send = \"owner\"", "[access]"));
+    assert!(follows("access.send = \"owner\"", "access.send = \"any\""));
     assert!(follows("[access]", "retired = true"));
     assert!(follows(&complete, ""), "a timed version needs no defaults");
 }

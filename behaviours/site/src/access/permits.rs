@@ -298,7 +298,7 @@ impl Permits {
         )))
     }
 
-    /// Returns whether `node` may send or serve, and has signed `statement` if the audience is narrow.
+    /// Returns whether `node` may send or serve, and has signed `statement` for a narrow audience.
     fn accept_proof(
         &mut self,
         directory: &Directory,

@@ -160,7 +160,7 @@ fn program_needs_its_own_valid_permit() {
     let serve = permit(0, PermitRole::Serve, 1, None);
     // The node has a permit by now, but it may be another user's.
     for (permits, cause) in [
-        (vec![], "permit to send;"),
+        (vec![], "send without a permit;"),
         (vec![send_permit(1)], "another node"),
         (vec![serve], "the role serve"),
         (vec![permit(0, PermitRole::Send, 0, None)], "revoked"),

@@ -1,5 +1,5 @@
-//! Moves the holder of a site into the overlay's tree, for the sake of a program or a component. A
-//! node never has both a [held site](crate::routes) and a membership.
+//! Moves the holder of a site into the overlay's tree, for the sake of a component. A node never
+//! has both a [held site](crate::routes) and a membership.
 
 use opus_core::{OverlayId, Time};
 

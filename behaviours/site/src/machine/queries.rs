@@ -150,7 +150,7 @@ impl Site {
             .may_connect(&self.ctx.directory, service, node)
     }
 
-    /// Errors: this node is outside the audience, and none of a local client's encoded `permits` is valid.
+    /// Errors: this node is outside the audience, and none of the encoded `permits` is valid.
     pub fn check_client(&self, service: OverlayId, permits: &[Vec<u8>]) -> Result<(), Refusal> {
         self.ctx
             .access

@@ -283,7 +283,7 @@ impl Wiring {
         node.command(MachineCommand::Dicast(self.hierarchy.leave()));
     }
 
-    /// An agent must accept the connections of its members, have the uplink for them, and be no guest.
+    /// An agent must accept its members' connections, have the uplink for them, and be no guest.
     fn update_fitness(&mut self, node: &mut dyn WiredNode) {
         let site = node.machines().site;
         let is_fit = self.is_dialable && !site.is_narrow() && !site.is_guest();

@@ -1,4 +1,4 @@
-//! `app.deploy`, `app.update`, `app.retire`, `app.program`, `app.permit`, `app.list` and `app.show`.
+//! The methods `app.deploy`, `update`, `retire`, `program`, `permit`, `list` and `show`.
 
 use std::io;
 

@@ -5,7 +5,7 @@ use opus_apps::{PermitRole, Release, Spec};
 use opus_ipc::message::ContentLine;
 use serde_json::json;
 
-use super::Spread;
+use super::spread::{Spread, wanted_copies};
 use crate::{
     exit::{Exit, Failure},
     output::{Output, warn},
@@ -67,23 +67,6 @@ pub(super) fn conclude(
         table.map_or(Ok(()), |table| show_table(to, table))?;
         show_allowed(to, spec)
     })
-}
-
-/// The other nodes that should hold the release, without the former hosts of a store.
-pub(super) fn wanted_copies(spec: &Spec) -> usize {
-    let Some(content) = &spec.content else {
-        return 0;
-    };
-    let may_copy = |node| node != content.node.0 && spec.may_be_hosted_by(node);
-
-    if let Some(table) = &spec.state {
-        table.hosts.iter().filter(|host| may_copy(host.0)).count()
-    } else if spec.requires(PermitRole::Serve) {
-        let named = content.hosts.iter().filter(|host| may_copy(host.node));
-        named.count().min(content.copies.into())
-    } else {
-        content.copies.into()
-    }
 }
 
 fn warn_of_shortfall(spec: &Spec, lines: &[ContentLine], holders: usize, copies: usize) {

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use opus_apps::{Content, PeerName, Release, Spec};
+use opus_apps::{Content, PeerName, PermitRole, Release, Spec};
 use opus_ipc::{client::Client, message::ContentLine};
 use tokio::time::Instant;
 
-use super::report::wanted_copies;
 use crate::{
     exit::{Exit, Failure},
     hosted,
@@ -131,4 +130,21 @@ fn is_pending(spec: &Spec, line: &ContentLine, ready: usize) -> bool {
         role => may_host && role == "holder",
     };
     is_awaited && !line.ready && line.problem.is_none()
+}
+
+/// The other nodes that should hold the release, without the former hosts of a store.
+pub(super) fn wanted_copies(spec: &Spec) -> usize {
+    let Some(content) = &spec.content else {
+        return 0;
+    };
+    let may_copy = |node| node != content.node.0 && spec.may_be_hosted_by(node);
+
+    if let Some(table) = &spec.state {
+        table.hosts.iter().filter(|host| may_copy(host.0)).count()
+    } else if spec.requires(PermitRole::Serve) {
+        let named = content.hosts.iter().filter(|host| may_copy(host.node));
+        named.count().min(content.copies.into())
+    } else {
+        content.copies.into()
+    }
 }

@@ -16,7 +16,8 @@ use crate::{audience::AudienceArgs, exit::Failure, owner::parse_permit, session:
 /// Options of `share`.
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "A new name or port needs --to or --private. There, the variable OPUS_SHARE_TO stands for --to."
+    after_help = "A new name or port needs --to or --private. There, the variable \
+                  OPUS_SHARE_TO stands for --to."
 )]
 pub(crate) struct ShareArgs {
     /// Ports of the server: 8080, or 80:8080 if clients request 80; add /udp for UDP. Also

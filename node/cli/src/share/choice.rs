@@ -40,7 +40,8 @@ pub(super) async fn of_new(
     };
     of_variable(client, population).await?.ok_or_else(|| {
         Failure::usage(format!(
-            "say who may connect:\n  {choices}\n  --private           only you, until `opus-node app access` adds others"
+            "say who may connect:\n  {choices}\n  --private           only you, until \
+             `opus-node app access` adds others"
         ))
     })
 }

@@ -12,10 +12,10 @@ use super::{
 };
 use crate::{
     args::Global,
+    audience::find_grantees,
     connect::{connect, spec_of},
     deploy::Spread,
     exit::{Exit, Failure},
-    identify::find_grantees,
     output::{Output, warn},
     owner::{OwnedApp, Owner, succeed_retired},
     versions::catch_up,

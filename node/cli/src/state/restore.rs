@@ -29,9 +29,9 @@ use super::{
 };
 use crate::{
     args::Global,
+    audience::find_grantees,
     connect::connect,
     exit::{Exit, Failure},
-    identify::find_grantees,
     output::{Output, note},
     owner::OwnedApp,
     sys::stdio::RawInput,

@@ -43,7 +43,7 @@ async fn names_select_machines_at_every_member() {
     )
     .await;
 
-    // The first machine has the host name as its name, and a machine without a label only states it.
+    // The first machine is named after its host, and a machine without a label only states it.
     let home = Bench::new();
     let unnamed = admit(&server, &home, "").await;
     let list = laptop.json("--socket n/s members").await;

@@ -1,8 +1,8 @@
-//! A closed network's group and the audience of its service `vault`, which change during the faults.
+//! A closed network's group and the audience of its service `vault`, which change amid the faults.
 //!
 //! | promise | holds |
 //! |---|---|
-//! | `outsider`: no node admits a client that the changes which it has ever known leave out | always |
+//! | `outsider`: no node admits a client that all changes known to it leave out | always |
 //! | `audience-spread`: all nodes admit exactly the final audience | after recovery |
 //!
 //! Each node is asked as if it had a replica, with the call that guards its tunnels.

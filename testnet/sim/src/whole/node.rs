@@ -91,7 +91,7 @@ impl WholeNode {
         }
     }
 
-    /// Spreads and enforces the charter and the roster. Returns the peers whose connections must close.
+    /// Spreads and enforces the charter and the roster. Returns the peers to disconnect.
     pub(super) fn poll_gate(&mut self, now: Time) -> Vec<NodeId> {
         let Some(gate) = &mut self.gate else {
             return Vec::new();

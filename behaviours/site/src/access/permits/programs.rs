@@ -175,7 +175,7 @@ pub(crate) fn denial(
 
     let (name, machine) = (&app.app, roster.word_for(node));
     format!(
-        "{name} does not let this machine {role} without a permit{cause}; its owner admits it with: \
-         opus-node app access {name} --add {machine}{option}"
+        "{name} does not let this machine {role} without a permit{cause}; its owner admits it \
+         with: opus-node app access {name} --add {machine}{option}"
     )
 }

@@ -125,7 +125,22 @@ fn root_stays_for_other_holders_and_then_withdraws() {
 #[test]
 fn only_the_root_enters_the_tree_for_a_member() {
     let (mut net, overlays) = with_sites(1);
-    attach(&mut net, 3, 9, Role::Peer);
+    // Only node 3 knows that the site has become a component.
+    let mut spec = net.machine(node(3)).spec(overlays[0]).unwrap().clone();
+    spec.version += 1;
+    spec.content.as_mut().unwrap().current.kind = ContentKind::Wasm;
+    net.lose_if(|_, _, _, message| {
+        matches!(
+            message,
+            Message::Digest { .. } | Message::Pull { .. } | Message::Have { .. }
+        )
+    });
+    deploy(&mut net, 3, &spec);
+    let options = AttachOptions {
+        holder: true,
+        ..AttachOptions::default()
+    };
+    attach_with(&mut net, 3, 9, Role::Peer, options);
     serve(&mut net, overlays[0], 3, 0.0, 0.0);
     net.run_for(Duration::from_secs(20));
 

@@ -115,7 +115,7 @@ impl Core {
 
     /// Checks the encoded `permits` of a local client, and keeps them for the replicas' requests.
     ///
-    /// Errors: the spec is unknown, or the service is private and no permit is valid.
+    /// Errors: the spec is unknown, or this node is outside the audience and no permit is valid.
     pub fn admit_client(&mut self, app: &AppRef, permits: &[Vec<u8>]) -> Result<(), Refusal> {
         self.routes.admit_client(&mut self.ctx, app, permits)
     }
