@@ -167,6 +167,17 @@ pub(crate) async fn attach(client: &Client, params: AttachParams) -> Result<Atta
     retry(client, &params.app, attempt, || report_waiting(&params.app)).await
 }
 
+/// Returns the short name if it means `event` at all members of a closed network, or else the full.
+pub(crate) async fn shown(client: &Client, event: &Event) -> String {
+    let full = event.to_string();
+    let (Ok(_), Ok(names)) = tokio::join!(client.machines(false), client.names()) else {
+        return full;
+    };
+
+    let is_claimed = (names.iter()).any(|line| line.app == full && line.name == event.name);
+    if is_claimed { event.name.clone() } else { full }
+}
+
 async fn connect_once(socket: Option<String>) -> Result<Client, Failure> {
     let mut config = client::Config::new("opus-live");
     config.pause_max = RETRY_DELAY;

@@ -111,10 +111,10 @@ async fn broadcast(
         snapshots.clone(),
         directory.peers(),
     ));
-    let journal = Journal::new(event);
+    let (journal, shown) = (Journal::new(event), node::shown(&client, event).await);
     let config = air::Config {
         name: event.name.clone(),
-        invitation: invitation(event, is_closed.then_some(&args.key)),
+        invitation: invitation(&shown, &event.name, is_closed.then_some(&args.key)),
         url,
         journal: journal.read(&verifier),
         is_known: known.is_some(),
@@ -169,12 +169,11 @@ async fn attach(client: &Client, owner: &Owner, stream: &Spec) -> Result<Arc<Lin
 }
 
 /// The commands for volunteers. A closed event also needs the key, for their permits.
-fn invitation(event: &Event, closed_by: Option<&KeyArgs>) -> String {
+fn invitation(event: &str, name: &str, closed_by: Option<&KeyArgs>) -> String {
     let relay = format!("  volunteers:    opus-live relay {event} --up 100Mbit/s");
     let Some(key) = closed_by.map(KeyArgs::option) else {
         return relay;
     };
-    let name = &event.name;
     format!("{relay} --permit PERMIT\n  their PERMIT:  opus-live admit {name} PEER{key}")
 }
 

@@ -69,6 +69,7 @@ pub(crate) async fn run(args: Args, client: Client) -> Result<(), Failure> {
     output::line(&if args.json {
         serde_json::to_string(&status).expect("all keys are strings")
     } else {
+        status.app = node::shown(&client, &event).await;
         table::text(&event.name, &status)
     });
     if let Ok(Some(text)) = timeout(CALL_TIMEOUT, node::bottleneck(&client)).await {
@@ -123,9 +124,10 @@ async fn list(client: &Client, event: &Event) -> Result<(Replicas, bool), Failur
 
     // The root is silent, but the node may remember some relays.
     let sample = timeout(CALL_TIMEOUT, peers::sample(client, event)).await;
+    let shown = node::shown(client, event).await;
     let sample = sample.ok().flatten().ok_or_else(|| {
         let message = format!("no relay of {} is known at this node", event.name);
-        Failure::new(Exit::TimedOut, message).help(format!("opus-live relay {event} --up RATE"))
+        Failure::new(Exit::TimedOut, message).help(format!("opus-live relay {shown} --up RATE"))
     })?;
     Ok((sample, true))
 }

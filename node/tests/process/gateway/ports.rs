@@ -1,6 +1,6 @@
 //! An entry leads to one port of a service, and publishes no narrow audience by itself.
 
-use std::net::SocketAddr;
+use std::{io::ErrorKind, net::SocketAddr};
 
 use opus_ipc::message::{Proto, ServedPort};
 use tokio::{
@@ -37,12 +37,17 @@ async fn page_at(port: u16, page: &'static str) -> Vec<ServedPort> {
     vec![ServedPort::new(Proto::Tcp, own, port)]
 }
 
-/// The reply to a client with a new address.
+/// The reply to a client with a new address. A refusal is a reset, which can come at any step.
 async fn reply(at: SocketAddr, request: &[u8]) -> String {
-    let mut client = new_client(at).await.unwrap();
-    client.write_all(request).await.unwrap();
     let mut reply = String::new();
-    drop(ends("a reply", client.read_to_string(&mut reply)).await);
+    let exchange = async {
+        let mut client = new_client(at).await?;
+        client.write_all(request).await?;
+        client.read_to_string(&mut reply).await
+    };
+    if let Err(error) = ends("a reply", exchange).await {
+        assert_ne!(error.kind(), ErrorKind::ConnectionRefused);
+    }
     reply
 }
 

@@ -65,7 +65,7 @@ async fn turning_private_cuts_and_refuses_tunnels() {
     assert!(connect(at, &server).await.is_none());
     until("no address", async || published().await == [false; 2]).await;
     bench.fails("--socket b/s forward db 0", 4, "permit").await;
-    assert_has(&format!("{:?}", b.doctor().await), "--permit");
+    assert_has(&format!("{:?}", b.doctor().await), "app access");
 }
 
 #[tokio::test(flavor = "multi_thread")]

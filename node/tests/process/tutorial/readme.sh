@@ -2,7 +2,7 @@
 # The file `examples` has their text. This script adds the reader's part, and checks the results.
 set -eu
 trap '[ $? = 0 ] || tail -n 20 ./*.log' EXIT
-CODE='' OWNER=''
+CODE=''
 
 # on MACHINE COMMAND
 on() {
@@ -18,7 +18,7 @@ example() {
   echo "$line" >>ran
   # As the README says for a machine without systemd. `closed::service` tests the service.
   line=${line#sudo } && line=${line% --service}
-  line=${line//CODE/$CODE} && line=${line//OWNER/$OWNER}
+  line=${line//CODE/$CODE}
   on "$1" "$line"
 }
 
@@ -61,8 +61,7 @@ shows '20 Mbit/s' example b 'opus-node limit --up'
 
 example b 'opus-node limit --hosting'
 example a 'opus-node deploy' >deploy.log
-OWNER=$(on a 'opus-node app list --json' | grep -oPm 1 'site\.\K\w{52}')
-example a 'opus-node gateway'
+example a 'opus-node gateway add site'
 shows 'hello, reader' on b 'curl -fsS --connect-to ::192.168.7.1: http://example.org:8000/'
 
 python3 -m http.server 8080 --bind 127.0.0.1 -d public >server.log 2>&1 &
@@ -71,6 +70,11 @@ shows 'forward web ' cat share.log
 example b 'opus-node forward' >forward.log 2>&1 &
 shows 'hello, reader' on b 'curl -fsS http://127.0.0.1:9000/'
 
+example a 'opus-node gateway add web'
+link=$(example a 'opus-node gateway invite' | grep -o 'http://[^ ]*')
+shows 401 on a 'curl -si http://localhost:8001/'
+shows 'hello, reader' on a "curl -fsSL -c cookies -d '' '$link'"
+
 example a 'opus-node bridge' >bridge.log 2>&1 &
 shows hall on b 'opus-node app list'
 on b 'venv/bin/python -u example.py' >python.log 2>&1 &
@@ -78,7 +82,7 @@ shows packet on a 'echo packet >/dev/udp/127.0.0.1/9000; cat python.log'
 shows laptop example a 'opus-node overlays'
 
 example a 'opus-live start' >start.log 2>&1 &
-shows "relay hall1.$OWNER" cat start.log
+shows 'relay hall1 ' cat start.log
 example b 'opus-live relay' >relay.log 2>&1 &
 shows EXTM3U on a 'curl -fsS http://192.168.7.2:8080/hall1/index.m3u8'
 shows 'has the title' example a 'opus-live title'

@@ -44,7 +44,7 @@ pub(crate) struct Machine<'a> {
 /// A running `opus-live start`.
 pub(crate) struct Source {
     pub(crate) process: Process,
-    /// `hall1.OWNER`, from the printed command for volunteers.
+    /// The event's name in the printed command for volunteers.
     pub(crate) app: String,
 }
 
@@ -138,8 +138,8 @@ impl Machine<'_> {
     pub(crate) async fn source(&self, from: &str) -> Source {
         let mut process = self.live(&format!("start hall1 --key owner.key --from {from}"));
         process.prints("hall1 is on the air").await;
-        let command = process.prints("opus-live relay hall1.").await;
-        let app = command.split(' ').find(|word| word.starts_with("hall1."));
+        let command = process.prints("opus-live relay hall1").await;
+        let app = command.split(' ').find(|word| word.starts_with("hall1"));
         Source {
             process,
             app: app.unwrap().to_owned(),

@@ -101,6 +101,10 @@ impl Gateway {
 
     /// `lines`: the method, the path and optionally `h2`; then the headers.
     pub(super) async fn send(&self, lines: &str) -> Response<Incoming> {
+        self.try_send(lines).await.unwrap()
+    }
+
+    async fn try_send(&self, lines: &str) -> hyper::Result<Response<Incoming>> {
         let mut lines = lines.lines();
         let words: Vec<_> = lines.next().unwrap().split(' ').collect();
         let mut request = Request::builder().method(words[0]);
@@ -116,18 +120,14 @@ impl Gateway {
                 .await
                 .unwrap();
             tokio::spawn(connection);
-            return ends(words[1], client.send_request(request.body(body).unwrap()))
-                .await
-                .unwrap();
+            return ends(words[1], client.send_request(request.body(body).unwrap())).await;
         }
 
         let authority = format!("localhost:{}", self.port);
         let request = request.uri(words[1]).header("host", authority);
         let (mut client, connection) = http1::handshake(socket).await.unwrap();
         tokio::spawn(connection.with_upgrades());
-        ends(words[1], client.send_request(request.body(body).unwrap()))
-            .await
-            .unwrap()
+        ends(words[1], client.send_request(request.body(body).unwrap())).await
     }
 
     pub(super) async fn ask(&self, lines: &str) -> Reply {
@@ -140,10 +140,11 @@ impl Gateway {
         }
     }
 
-    /// Waits until a request with `cookie` gets `status`.
+    /// Waits until a request with `cookie` gets `status`. The awaited change may cut one.
     pub(super) async fn answers(&self, cookie: &str, status: u16) {
         until(&format!("the status is {status}"), async || {
-            self.ask(&format!("GET /\n{cookie}")).await.status == status
+            let response = self.try_send(&format!("GET /\n{cookie}")).await;
+            response.is_ok_and(|response| response.status() == status)
         })
         .await;
     }
