@@ -2,6 +2,8 @@
 
 use std::{fmt, str::FromStr};
 
+use std::collections::BTreeMap;
+
 use crate::audience::Audience;
 
 /// Maximum number of revoked nodes. They take 6,800 of a spec's 8,192 bytes.
@@ -23,6 +25,8 @@ pub struct Access {
     pub serial: u64,
     /// Whether the audience of senders or replicas is a default, which the owner has not written.
     pub has_default: bool,
+    /// The audience that the owner's file has, for each key that a command has changed since.
+    pub filed: BTreeMap<String, Audience>,
 }
 
 /// A role that a permit grants.
@@ -45,6 +49,7 @@ impl Access {
         connect: Audience::OMITTED,
         serial: 1,
         has_default: false,
+        filed: BTreeMap::new(),
     };
 
     /// An empty table, which admits the same nodes as none.
@@ -55,6 +60,7 @@ impl Access {
         connect: Audience::OMITTED,
         serial: 1,
         has_default: false,
+        filed: BTreeMap::new(),
     };
 
     /// Returns the audience of `role`.

@@ -69,7 +69,10 @@ impl SpecFile {
     }
 
     /// Validates the values.
-    pub fn into_spec(self) -> Result<Spec, SpecError> {
+    pub fn into_spec(mut self) -> Result<Spec, SpecError> {
+        if let Some(access) = &mut self.0.access {
+            access.add_default_serve();
+        }
         self.0.try_into()
     }
 }

@@ -58,10 +58,9 @@ impl RosterView {
         machines.is_some_and(|machines| machines.contains(&node))
     }
 
-    /// Returns whether a group with machines has this name.
+    /// An empty group keeps its name, because audiences may still have it.
     pub fn has_group(&self, name: &str) -> bool {
-        let machines = self.groups.get(name);
-        machines.is_some_and(|machines| !machines.is_empty())
+        self.groups.contains_key(name)
     }
 
     /// Returns the name of `node`, or else its peer id.
@@ -118,9 +117,10 @@ impl RosterView {
             (None, ..) if RESERVED_NAMES.contains(&name) => Err(NameTaken::Reserved),
             (None, _, Some(bearer)) if bearer == node => Ok(()),
             (None, _, Some(_)) => Err(NameTaken::Machine),
-            (None, _, None) if self.has_group(name) => Err(NameTaken::Group),
             // The network's key has freed a name that has a record, whatever still bears it.
-            (None, _, None) if has_namesake && record.changed_s == 0 => Err(NameTaken::OtherOwner),
+            (None, _, None) if record.changed_s > 0 => Ok(()),
+            (None, _, None) if self.has_group(name) => Err(NameTaken::Group),
+            (None, _, None) if has_namesake => Err(NameTaken::OtherOwner),
             (None, _, None) => Ok(()),
         }
     }

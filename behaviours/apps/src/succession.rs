@@ -1,6 +1,10 @@
 //! What a spec from a file gets for the keys that it omits: safe defaults in a first version, and
 //! the values in force in a later one.
 
+use std::collections::BTreeSet;
+
+use opus_core::NodeId;
+
 use crate::{
     access::{Access, PermitRole},
     audience::{Audience, Circle},
@@ -55,21 +59,37 @@ impl Spec {
     /// revocations, the serial, signed frames, the store and the shared ports.
     pub fn carry_over(&mut self, present: &Self) {
         if let Some(old) = &present.access {
-            let is_omitted = self.audience(self.sending_role()).circle == Circle::Omitted;
+            let role = self.sending_role();
             let new = self.access.get_or_insert(Access::OMITTED);
-            new.has_default |= old.has_default && is_omitted;
+            if new.has_default && old.of(role).is_narrow() {
+                *new.of_mut(role) = Audience::OMITTED;
+            }
+            new.has_default |= old.has_default && new.of(role).circle == Circle::Omitted;
+            let mut filed = old.filed.clone();
             for ((key, old), new) in old.keys().into_iter().zip(new.audiences_mut()) {
                 let applies = key != "connect" || self.kind == AppKind::Service;
                 if new.circle == Circle::Omitted && applies {
                     new.clone_from(old);
+                } else if let Some(earlier) = filed.remove(key) {
+                    let merged = edited(old, &earlier, new);
+                    if merged != *new {
+                        filed.insert(key.to_owned(), std::mem::replace(new, merged));
+                    }
                 }
             }
+            new.filed = filed;
 
-            // A higher serial voids all permits, so that the list can start again.
-            if new.serial <= old.serial {
-                new.serial = old.serial;
-                self.revoked.extend(&present.revoked);
-            }
+            // A higher serial voids all permits, so that only the audiences can admit a node.
+            let voids_permits = new.serial > old.serial;
+            new.serial = new.serial.max(old.serial);
+            let audiences = [self.users().clone(), self.audience(role).clone()];
+            let may_include = |node: &&NodeId| {
+                let is_named = |audience: &Audience| audience.machines.contains(node);
+                let can_grow = |to: &Audience| !to.is_narrow() || !to.groups.is_empty();
+                !voids_permits || audiences.iter().any(|to| is_named(to) || can_grow(to))
+            };
+            self.revoked
+                .extend(present.revoked.iter().filter(may_include));
         }
         self.write_out_access();
 
@@ -81,6 +101,23 @@ impl Spec {
         if self.kind == AppKind::Service && self.state.is_none() && !present.retired {
             self.state.clone_from(&present.state);
         }
+    }
+
+    /// Remembers the audiences of `before` that a command has changed, so that the owner's next
+    /// file does not undo the change. The specs of `share` and `deploy` have no file.
+    pub fn remember_filed(&mut self, before: &Self) {
+        let has_file = self.ports.is_empty() && self.content.is_none();
+        let (true, Some(access)) = (has_file, &mut self.access) else {
+            return;
+        };
+
+        let mut filed = std::mem::take(&mut access.filed);
+        for ((key, old), (_, new)) in before.access().keys().into_iter().zip(access.keys()) {
+            if old != new {
+                filed.entry(key.to_owned()).or_insert_with(|| old.clone());
+            }
+        }
+        access.filed = filed;
     }
 
     /// The lines of TOML with which `self` would restrict as much as `wanted`; empty if it does.
@@ -141,10 +178,23 @@ impl Spec {
     }
 }
 
+/// Applies to the audience in force what its owner has changed from the `earlier` file to the `new`.
+fn edited(in_force: &Audience, earlier: &Audience, new: &Audience) -> Audience {
+    fn merge<T: Ord + Clone>([in_force, earlier, new]: [&BTreeSet<T>; 3]) -> BTreeSet<T> {
+        &(in_force - &(earlier - new)) | &(new - earlier)
+    }
+
+    let all = [in_force, earlier, new];
+    let is_same = new.resolved(true).circle == earlier.resolved(true).circle;
+    Audience {
+        circle: if is_same { in_force.circle } else { new.circle },
+        groups: merge(all.map(|audience| &audience.groups)),
+        machines: merge(all.map(|audience| &audience.machines)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use opus_core::NodeId;
-
     use super::*;
 
     fn spec(kind: &str, rest: &str) -> Spec {
@@ -204,12 +254,44 @@ mod tests {
     }
 
     #[test]
-    fn higher_serial_starts_the_revocations_again() {
-        let mut present = spec("multicast", "[access]\nsend='owner'");
-        present.revoked.insert(NodeId([1; 32]));
+    fn higher_serial_ends_only_revocations_of_permits() {
+        for (receive, is_kept) in [("owner", false), ("staff", true), ("any", true)] {
+            let access = format!("[access]\nsend='owner'\nreceive='{receive}'");
+            let mut present = spec("multicast", &access);
+            present.revoked.insert(NodeId([1; 32]));
 
-        let mut next = spec("multicast", "[access]\nserial=2");
-        next.carry_over(&present);
-        assert!(next.revoked.is_empty() && next.requires(PermitRole::Send));
+            let mut next = spec("multicast", "[access]\nserial=2");
+            next.carry_over(&present);
+            assert_eq!(next.revoked == present.revoked, is_kept, "{receive}");
+        }
+    }
+
+    #[test]
+    fn file_applies_only_its_own_edits_after_a_command() {
+        let file = |users: &str| spec("multicast", &format!("[access]\nreceive='{users}'"));
+        let mut present = file("audit,staff");
+        present.remember_filed(&file("desks,staff"));
+
+        for (written, expected) in [
+            ("desks,staff", "audit,staff"),
+            ("desks,labs", "audit,labs"),
+            ("audit,labs", "audit,labs"),
+            ("labs", "labs"),
+        ] {
+            let mut next = file(written);
+            next.carry_over(&present);
+            assert_eq!(next.users().to_string(), expected);
+            present = Spec::from_cbor(&next.to_cbor().unwrap()).unwrap();
+        }
+        assert!(present.access().filed.is_empty());
+    }
+
+    #[test]
+    fn narrow_service_needs_no_serve_key() {
+        let mut file = spec("service", "[access]\nconnect='staff'");
+        assert_eq!(*file.audience(PermitRole::Serve), Audience::OWNER);
+
+        file.carry_over(&spec("service", "[access]\nserve='servers'"));
+        assert_eq!(file.audience(PermitRole::Serve).to_string(), "servers");
     }
 }

@@ -163,8 +163,12 @@ impl AudienceChange<'_> {
             (group.clone(), is_listed, !after.is_narrow())
         });
         let machines = removed.machines.iter().map(|&node| {
-            let stays =
-                after.includes(node, &self.population.view) && !next.revoked.contains(&node);
+            let view = &self.population.view;
+            let stays = match self.role {
+                Some(role) => next.admits(node, role, view),
+                None if next.kind == AppKind::Service => next.admits_client(node, view),
+                None => next.admits(node, PermitRole::Receive, view),
+            };
             (
                 PeerName(node).to_string(),
                 before.machines.contains(&node),
@@ -172,14 +176,18 @@ impl AudienceChange<'_> {
             )
         });
         for (name, is_listed, stays) in groups.chain(machines) {
-            let message = format!("{name} remains in the audience {after} of {app}");
-            if stays && is_listed {
-                note(&message);
-            } else if stays {
+            let message = if stays {
+                format!("{name} keeps its access to {app}, by the audience {after} or another role")
+            } else {
+                format!("the audience {before} of {app} does not list {name}")
+            };
+            if !is_listed {
                 return Err(Failure::failed(message).unchanged().help(format!(
-                    "remove what includes it, or bar one machine: \
+                    "remove what includes it, or bar one machine and its permits: \
                      opus-node app revoke {app} --node PEER"
                 )));
+            } else if stays {
+                note(&message);
             }
         }
 

@@ -127,7 +127,6 @@ impl Population {
         )))
     }
 
-    /// A group without machines does not keep its name from a machine.
     async fn word(&self, client: &Client, word: &str) -> Result<String, Failure> {
         let folded = names::folded(&pasted::bare(word));
         if RESERVED_NAMES.contains(&folded.as_str()) || self.view.has_group(&folded) {
@@ -136,7 +135,6 @@ impl Population {
 
         match find_node(client, word, true).await {
             Ok(node) => Ok(PeerName(node).to_string()),
-            Err(_) if self.view.groups.contains_key(&folded) => Ok(folded),
             Err(failure) if failure.exit == Exit::Usage && self.view.is_closed => Err(failure
                 .help("`opus-node members` lists the machines, and `opus-node group` the groups")),
             Err(failure) => Err(failure),

@@ -71,7 +71,7 @@ pub(super) struct DeployArgs {
     private: bool,
     /// Node that may hold the content, or that keeps the store; may be repeated [default: as
     /// before; at first this node with a narrow audience or --state, and else any willing ones]
-    #[arg(long, value_name = "PEER")]
+    #[arg(long, value_name = "PEER", value_delimiter = ',')]
     host: Vec<String>,
     /// Give the component a replicated store, which its hosts can read and forge. Updates keep it
     #[arg(long)]

@@ -11,7 +11,7 @@ use opus_apps::{AppRef, overlay_of};
 use opus_config::wall_clock::since_1970;
 use opus_ipc::{
     client::Client,
-    message::{Empty, NameCheck, NameLine, Names, machines::NetworkAmend},
+    message::{Empty, NameCheck, NameLine, NameList, Names, machines::NetworkAmend},
 };
 use opus_member::NetworkKey;
 use serde_json::json;
@@ -61,19 +61,22 @@ pub(super) async fn name(
             output.result(&Empty {}, |to| writeln!(to, "{name} is no longer pinned"))?;
         }
         (only, _) => {
-            let names = client.names().await?;
-            let mut pins = Names { names };
+            let mut lines = client.names().await?;
+            let mut document = client.call(&NameList {}).await?;
             if let Some(name) = only {
-                pins.names
-                    .retain(|line| AppRef::refers_to(&name, &line.app));
-                if pins.names.is_empty() {
+                lines.retain(|line| AppRef::refers_to(&name, &line.app));
+                document = Names {
+                    names: lines.clone(),
+                    claimed: Vec::new(),
+                };
+                if lines.is_empty() {
                     let message = format!("the name {name:?} is not pinned");
                     let name = name.split('.').next().unwrap_or_default();
                     let help = format!("opus-node name {name} {name}.OWNER");
                     return Err(Failure::failed(message).help(help));
                 }
             }
-            output.result(&pins, |to| show(to, &pins.names))?;
+            output.result(&document, |to| show(to, &lines))?;
         }
     }
     Ok(Exit::Done)

@@ -248,6 +248,7 @@ impl Owner {
             if next == app.spec {
                 return Ok(());
             }
+            next.remember_filed(&app.spec);
             next.version = next.version.saturating_add(1);
             if !std::mem::replace(&mut has_caught_up, true) {
                 try_to_catch_up(client, &app.app).await;
@@ -361,6 +362,9 @@ pub(super) fn succeed_retired(spec: &mut Spec, retired: &Spec) {
     }
 
     // Permits from before the retirement must not become valid again.
+    if !retired.revoked.is_empty() {
+        spec.access.get_or_insert_default();
+    }
     if let Some(access) = &mut spec.access {
         access.serial = retired.serial().saturating_add(1);
         spec.revoked.clone_from(&retired.revoked);

@@ -38,7 +38,7 @@ use super::{
     audience::AudienceArgs,
     connect::{has_many_senders, spec_of},
     exit::{Exit, Failure},
-    output::{Output, duration, warn},
+    output::{Output, duration, note, warn},
     progress::ProgressStyle,
     session::SessionArgs,
     slowed,
@@ -145,6 +145,12 @@ pub(super) async fn publish(
 /// Applies `--to`, which also deploys a complete feed under a new name. Returns the application.
 async fn restricted_app(client: &Client, args: &PublishArgs) -> Result<String, Failure> {
     let Some(asked) = args.audience.resolve(client).await? else {
+        if spec_of(client, &args.app).await.is_none() {
+            note(&format!(
+                "waiting for {} to be deployed; --to WHO would create it",
+                args.app
+            ));
+        }
         return Ok(args.app.clone());
     };
 

@@ -194,7 +194,9 @@ async fn private_site_reaches_only_its_hosts_and_permitted_clients() {
     let b = bench.local("b", HOSTING).await;
     let mut a = bench.join("a", &b, "").await;
     let line = format!("{DEPLOY} --key owner.key --private");
-    assert_eq!(bench.json(&line).await["holders"], 1);
+    assert_eq!(bench.json(&line).await["holders"], 0);
+    let named = format!("{line} --host {}", b.id().await);
+    assert_eq!(bench.json(&named).await["holders"], 1);
     let _c = bench.join("c", &b, HOSTING).await;
     bench.replace("www/update", "adds no host");
     assert_eq!(bench.json(&line).await["holders"], 1);

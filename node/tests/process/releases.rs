@@ -141,7 +141,10 @@ async fn second_release_state_gives_its_stored_output() {
     bench.text(&format!("--socket 2/s {subscribe}")).await;
     fs::remove_file(bench.path(".config/opus/joined.toml")).unwrap();
     let _stranger = bench.local("3", "").await;
-    bench.json("--socket 3/s app deploy news.app").await;
+    // Beside the owner's key, the file would give its node a permit.
+    fs::create_dir(bench.path("alone")).unwrap();
+    fs::copy(bench.path("news.app"), bench.path("alone/news.app")).unwrap();
+    bench.json("--socket 3/s app deploy alone/news.app").await;
     bench
         .fails(&format!("--socket 3/s {subscribe}"), 4, "permit")
         .await;

@@ -25,7 +25,7 @@ use self::{
 use crate::{
     encoder::{self, Location},
     failure::Failure,
-    node::{self, Event, parse_name},
+    node::{self, parse_name},
     origin::{self, OriginServer},
     owner::{KeyArgs, Owner},
     peers::{Directory, http_client},

@@ -1,6 +1,6 @@
 //! The serialized form of the tables `[delivery]` and `[access]`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use opus_core::NodeId;
 use opus_model::Class;
@@ -43,6 +43,8 @@ pub(super) struct AccessTable {
     revoked: Vec<PeerName>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_default: bool,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    filed: BTreeMap<String, String>,
 }
 
 impl DeliveryTable {
@@ -92,7 +94,17 @@ impl AccessTable {
             connect: parse_audience("access.connect", self.connect.as_deref())?,
             serial: self.serial.unwrap_or(Access::default().serial),
             has_default: self.has_default,
+            filed: (self.filed.iter())
+                .map(|(key, text)| Ok((key.clone(), parse_audience("access.filed", Some(text))?)))
+                .collect::<Result<_, SpecError>>()?,
         })
+    }
+
+    /// A narrow `connect` is valid only with a narrow `serve`, so that default cannot come later.
+    pub(super) fn add_default_serve(&mut self) {
+        if self.serve.is_none() && self.parse().is_ok_and(|access| access.connect.is_narrow()) {
+            (self.serve, self.has_default) = (Some(Audience::OWNER.to_string()), true);
+        }
     }
 
     pub(super) fn texts_mut(&mut self) -> impl Iterator<Item = &mut String> {
@@ -120,6 +132,9 @@ impl AccessTable {
             connect,
             serial: Some(access.serial),
             has_default: access.has_default,
+            filed: (access.filed.iter())
+                .map(|(key, audience)| (key.clone(), audience.to_string()))
+                .collect(),
             revoked: revoked.into_iter().map(PeerName).collect(),
         }
     }

@@ -95,6 +95,23 @@ impl Spec {
                 || permit.is_some_and(|permit| permit.serial >= self.serial()))
     }
 
+    /// Returns the number of other nodes that should hold the release, without a store's former hosts.
+    pub fn wanted_copies(&self) -> usize {
+        let Some(content) = &self.content else {
+            return 0;
+        };
+        let may_copy = |node| node != content.node.0 && self.may_be_hosted_by(node);
+
+        if let Some(table) = &self.state {
+            table.hosts.iter().filter(|host| may_copy(host.0)).count()
+        } else if self.requires(PermitRole::Serve) {
+            let named = content.hosts.iter().filter(|host| may_copy(host.node));
+            named.count().min(content.copies.into())
+        } else {
+            content.copies.into()
+        }
+    }
+
     /// Returns the lowest serial that a valid permit can have.
     pub fn serial(&self) -> u64 {
         self.access().serial
@@ -137,8 +154,8 @@ impl Spec {
             ("connect", problem.to_owned())
         } else if self.revoked.len() > REVOKED_MAX {
             let problem = format!(
-                "may list at most {REVOKED_MAX} nodes; raise access.serial, which voids all \
-                 permits, and empty the list"
+                "may list at most {REVOKED_MAX} nodes; name machines in the audiences, and \
+                 raise access.serial, which voids all permits and empties the list"
             );
             ("revoked", problem)
         } else if !self.revoked.is_empty() && self.access.is_none() {

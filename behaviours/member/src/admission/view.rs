@@ -25,6 +25,7 @@ struct NameClaim {
     at_s: u64,
     node: NodeId,
     owner: [u8; 32],
+    is_current: bool,
 }
 
 impl Admission {
@@ -166,12 +167,14 @@ impl Admission {
                 && !view.guests.contains(node)
             {
                 let machine = machines.binary_search_by_key(node, |machine| machine.node);
-                let joined_s = machine.ok().and_then(|index| machines[index].joined_s);
+                let machine = machine.ok().map(|index| &machines[index]);
+                let joined_s = machine.and_then(|machine| machine.joined_s);
                 claims.entry(name).or_default().push(NameClaim {
                     is_expelled: view.expelled.contains(node),
                     at_s: (*at_s).max(joined_s.unwrap_or(1)),
                     node: *node,
                     owner: owner.into_array(),
+                    is_current: machine.is_some_and(MachineRecord::is_current),
                 });
             } else if let Claim::Assigned { name, owner, at_s } = claim {
                 let owner = owner.map(serde_bytes::ByteArray::into_array);
@@ -223,10 +226,16 @@ fn decide(
     (assigned, assigned_s): (Option<[u8; 32]>, u64),
 ) -> NameRecord {
     let current = bearers.iter().filter(|machine| machine.is_current());
-    let current: Vec<_> = current.map(|machine| machine.node).collect();
-    let valid = claims.iter().filter(|claim| {
-        claim.at_s > assigned_s && (current.is_empty() || current.contains(&claim.node))
-    });
+    let current: Vec<_> = current.collect();
+
+    // An inviter's label must not take the name of an application that runs already.
+    let may_claim = |claim: &NameClaim| {
+        let came_later = |bearer: &&MachineRecord| bearer.joined_s > Some(claim.at_s);
+        current.is_empty()
+            || current.iter().any(|bearer| bearer.node == claim.node)
+            || (claim.is_current && current.iter().copied().all(came_later))
+    };
+    let valid = (claims.iter()).filter(|claim| claim.at_s > assigned_s && may_claim(claim));
     let winner = if assigned.is_none() {
         valid.min()
     } else {
@@ -235,7 +244,7 @@ fn decide(
 
     let former = bearers.first().map(|machine| machine.node);
     NameRecord {
-        bearer: current.first().copied().or(former),
+        bearer: current.first().map(|machine| machine.node).or(former),
         owner: assigned.or(winner.map(|claim| claim.owner)),
         claimant: winner.map(|claim| claim.node),
         changed_s: (claims.iter().map(|claim| claim.at_s)).fold(assigned_s, u64::max),

@@ -154,6 +154,17 @@ fn only_its_bearer_claims_the_name_of_a_machine() {
 }
 
 #[test]
+fn later_label_leaves_a_claim_in_force() {
+    let mut host = inviter(1);
+    let ticket = labelled(&mut host, 9, "wiki", 1);
+    claim(&mut host, 1, "wiki");
+
+    assert!(connects(5, &mut node(2, Some(ticket)), &mut host));
+    assert_eq!(host.1.view().name_of(id(2)), "wiki");
+    assert_eq!(meaning(&host, "wiki"), Some(1));
+}
+
+#[test]
 fn machine_claims_a_limited_number_of_names() {
     let mut host = inviter(1);
     for number in 0..=CLAIMS_MAX {

@@ -136,7 +136,7 @@ pub(super) fn check(core: &mut Core) -> Option<Check> {
     own.into_iter()
         .filter(|it| it.1.duty == HolderDuty::Origin)
         .find_map(|(app, own)| {
-            let copies = core.site().spec(app)?.content.as_ref()?.copies;
+            let copies = core.site().spec(app)?.wanted_copies();
             let roster = core.content().machine().holding(app)?.roster().cloned();
             let mut holders = roster.unwrap_or_default().1.holders;
             holders.retain(|it| it.duty != HolderDuty::Origin);
@@ -153,14 +153,14 @@ pub(super) fn check(core: &mut Core) -> Option<Check> {
                     format!("{node}: {problem}"),
                     format!("opus-node app show {app}"),
                 ),
-                None if has_lost => (
+                None if has_lost && copies > 0 => (
                     "a holder has left, and no other node is willing".into(),
                     VOLUNTEER_FIX.into(),
                 ),
                 None => return None,
             };
             let cause = format!("{app} has {ready} of {copies} copies; {why}");
-            (ready < copies.max(1).into()).then(|| bad("hosting", cause, fix))
+            (ready < copies.max(1)).then(|| bad("hosting", cause, fix))
         })
 }
 

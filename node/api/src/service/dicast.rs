@@ -25,7 +25,9 @@ pub(super) async fn view(ctx: &ServiceCtx, params: DicastView) -> Result<View, F
 }
 
 pub(super) async fn show(ctx: &ServiceCtx) -> Result<Tree, Fault> {
-    Ok(ctx.handle.ask(|core| tree(core)).await?)
+    let shown = |core: &mut Core| (!core.site().is_guest()).then(|| tree(core));
+    let denied = || Fault::new(Code::Denied, "a guest lists no other machines");
+    ctx.handle.ask(shown).await?.ok_or_else(denied)
 }
 
 /// The estimated number of nodes in the network.

@@ -170,11 +170,15 @@ pub(super) async fn select(
         return Ok(node);
     }
 
-    let known = ctx.handle.ask(|core| core.known_nodes()).await?;
+    let known = ctx
+        .handle
+        .ask(|core| (core.known_nodes(), core.site().is_guest()));
+    let (known, is_guest) = known.await?;
+    let sees_names = role != Role::Component && !is_guest;
     let known = known.into_iter().chain(ctx.surveys.nodes());
     let mut choices: Vec<_> = known.map(PeerChoice::unnamed).collect();
     let mut is_host_name = false;
-    if let Some(gatekeeper) = ctx.handle.gatekeeper().filter(|_| role != Role::Component) {
+    if let Some(gatekeeper) = ctx.handle.gatekeeper().filter(|_| sees_names) {
         let admission = gatekeeper.read();
         for record in admission.machines() {
             let host = record

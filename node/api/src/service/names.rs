@@ -1,6 +1,6 @@
 //! `name.list`, `name.check`, `name.set` and `name.forget`: the node's table of short names.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use opus_apps::{AppRef, PeerName};
 use opus_ipc::message::{
@@ -15,8 +15,7 @@ use super::{
 };
 
 pub(super) async fn list(ctx: &ServiceCtx) -> Result<Names, Fault> {
-    let names = ctx.handle.ask(meanings).await?;
-    Ok(Names { names })
+    Ok(ctx.handle.ask(meanings).await?)
 }
 
 pub(super) async fn check(ctx: &ServiceCtx, params: &NameCheck) -> Result<NameChecked, Fault> {
@@ -114,13 +113,15 @@ async fn store(ctx: &ServiceCtx) -> Result<(), Fault> {
 }
 
 /// The pins, and in a closed network the present meaning of each known application's name.
-fn meanings(core: &mut Core) -> Vec<NameLine> {
+fn meanings(core: &mut Core) -> Names {
     core.sync_roster();
     let site = core.site();
-    let pins = pins(core).into_iter();
-    let mut lines: BTreeMap<_, _> = pins.map(|line| (line.name.clone(), line)).collect();
+    let mut lines = Names {
+        names: pins(core),
+        claimed: Vec::new(),
+    };
     if !site.roster().is_closed {
-        return lines.into_values().collect();
+        return lines;
     }
 
     let names: BTreeSet<_> = site.apps().map(|row| &row.app.spec.name).collect();
@@ -129,14 +130,16 @@ fn meanings(core: &mut Core) -> Vec<NameLine> {
             && site.check_visible(row.app).is_ok()
         {
             let line = NameLine {
-                name: short.name.clone(),
+                name: short.name,
                 app: row.app.app.to_string(),
                 retired: row.app.spec.retired,
             };
-            lines.insert(short.name, line);
+            if !lines.names.contains(&line) {
+                lines.claimed.push(line);
+            }
         }
     }
-    lines.into_values().collect()
+    lines
 }
 
 fn pins(core: &Core) -> Vec<NameLine> {

@@ -41,7 +41,7 @@ const WATCH_INTERVAL_MIN: Duration = Duration::from_millis(250);
 const WATCH_COUNT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn resolve(ctx: &ServiceCtx, params: RouteResolve) -> Result<Resolved, Fault> {
-    let (service, client) = subscribe(ctx, &params).await?;
+    let (service, client) = subscribe_visible(ctx, &params).await?;
     if service.watch().borrow().replicas.is_empty() {
         service.wait(FIRST_WAIT).await;
     }
@@ -54,7 +54,7 @@ pub(super) async fn resolve(ctx: &ServiceCtx, params: RouteResolve) -> Result<Re
 }
 
 pub(super) async fn watch(ctx: &ServiceCtx, params: RouteResolve, sink: Sink<Resolved>) {
-    let (service, client) = match subscribe(ctx, &params).await {
+    let (service, client) = match subscribe_visible(ctx, &params).await {
         Ok(followed) => followed,
         Err(fault) => return sink.err(fault),
     };
@@ -93,6 +93,21 @@ async fn ensure_known(ctx: &ServiceCtx, service: &Subscription) -> Result<(), Fa
     let known = ctx.handle.ask(move |core| core.site().app(&app).map(drop));
     let known = known.await?.map_err(refused);
     if is_served { Ok(()) } else { known }
+}
+
+/// Like [`subscribe`], for a client that gets the replicas' addresses.
+async fn subscribe_visible(
+    ctx: &ServiceCtx,
+    params: &RouteResolve,
+) -> Result<(Arc<Subscription>, ClientPlace), Fault> {
+    let (service, client) = subscribe(ctx, params).await?;
+    let app = service.app.clone();
+    let check = ctx.handle.ask(move |core| match core.site().app(&app) {
+        Ok(row) => core.site().check_visible(row.app),
+        Err(_) => Ok(()),
+    });
+    check.await?.map_err(refused)?;
+    Ok((service, client))
 }
 
 async fn subscribe(

@@ -1,11 +1,11 @@
 //! The result of `deploy`, and the commands that may follow it.
 
 use opus_api::page::words::Unit;
-use opus_apps::{PermitRole, Release, Spec};
+use opus_apps::{Circle, PermitRole, Release, Spec};
 use opus_ipc::message::ContentLine;
 use serde_json::json;
 
-use super::spread::{Spread, wanted_copies};
+use super::spread::Spread;
 use crate::{
     exit::{Exit, Failure},
     output::{Output, warn},
@@ -24,7 +24,7 @@ pub(super) fn conclude(
         kind, files, bytes, ..
     } = spread.release;
     let OwnedApp { app: name, spec } = app;
-    let copies = wanted_copies(spec);
+    let copies = spec.wanted_copies();
     let others = lines.iter().filter(|line| line.role != "owner");
     let holders = others.filter(|line| line.ready).count();
     warn_of_shortfall(spec, lines, holders, copies);
@@ -54,8 +54,10 @@ pub(super) fn conclude(
 
         let forward = format!("opus-node forward {name} 8080:80");
         let gateway = format!("opus-node gateway add {name} https://example.org");
-        if spec.is_private() {
+        if spec.users().circle != Circle::Omitted {
             writeln!(to, "  audience:     {}", spec.users())?;
+        }
+        if spec.is_private() {
             writeln!(to, "  clients:      {forward}")?;
             writeln!(to, "  browsers:     {gateway} --login")?;
             writeln!(to, "  to admit:     opus-node app access {name} --add WHO")?;

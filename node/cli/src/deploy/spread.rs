@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use opus_apps::{Content, PeerName, PermitRole, Release, Spec};
+use opus_apps::{Content, PeerName, Release, Spec};
 use opus_ipc::{client::Client, message::ContentLine};
 use tokio::time::Instant;
 
@@ -104,7 +104,7 @@ impl HolderRoll {
     fn new(spec: &Spec, mut lines: Vec<ContentLine>, down: &[String]) -> Self {
         let content = spec.content.as_deref();
         let (Some(table), Some(content)) = (spec.state.as_deref(), content) else {
-            let copies = wanted_copies(spec);
+            let copies = spec.wanted_copies();
             return Self { lines, copies };
         };
 
@@ -130,21 +130,4 @@ fn is_pending(spec: &Spec, line: &ContentLine, ready: usize) -> bool {
         role => may_host && role == "holder",
     };
     is_awaited && !line.ready && line.problem.is_none()
-}
-
-/// The other nodes that should hold the release, without the former hosts of a store.
-pub(super) fn wanted_copies(spec: &Spec) -> usize {
-    let Some(content) = &spec.content else {
-        return 0;
-    };
-    let may_copy = |node| node != content.node.0 && spec.may_be_hosted_by(node);
-
-    if let Some(table) = &spec.state {
-        table.hosts.iter().filter(|host| may_copy(host.0)).count()
-    } else if spec.requires(PermitRole::Serve) {
-        let named = content.hosts.iter().filter(|host| may_copy(host.node));
-        named.count().min(content.copies.into())
-    } else {
-        content.copies.into()
-    }
 }

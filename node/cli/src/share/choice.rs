@@ -59,11 +59,16 @@ pub(super) async fn check_existing(
     }
     let known = known_ports(client, app, spec).await;
     let new = args.ports().map(name_of).find(|port| !known.contains(port));
-    // The first share of a service from a spec file has the audience that its owner wrote there.
-    let Some(port) = new.filter(|_| !known.is_empty() && !args.private) else {
+    // A spec from a file lists no ports, and its owner has written the audience there.
+    let Some(port) = new.filter(|_| !known.is_empty() || args.private) else {
         return Ok(());
     };
 
+    if args.private && spec.is_private() {
+        return population.require_same(app, spec, &Audience::OWNER);
+    } else if args.private {
+        return Ok(());
+    }
     if let Some(asked) = of_variable(client, population).await? {
         return population.require_same(app, spec, &asked);
     }
@@ -75,7 +80,7 @@ pub(super) async fn check_existing(
 }
 
 /// The ports that the spec lists. It may lack those of this node's kept shares.
-pub(super) async fn known_ports(client: &Client, app: &str, spec: &Spec) -> BTreeSet<String> {
+async fn known_ports(client: &Client, app: &str, spec: &Spec) -> BTreeSet<String> {
     let mut ports = spec.ports.clone();
     let kept = client.shares().await.unwrap_or_default().shares;
     for line in kept

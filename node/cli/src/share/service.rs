@@ -102,11 +102,14 @@ async fn deploy(
     first.access = Some(Access::OWNER_ONLY);
     first.ports = args.ports().map(choice::name_of).collect();
 
-    let is_chosen = !args.audience.to.is_empty();
+    let is_chosen = !args.audience.to.is_empty() || args.private;
+    let keeps_audience = |retired: &Spec| {
+        let has_ports = retired.ports.is_superset(&first.ports);
+        *retired.users() == Audience::OWNER || (retired.users().is_narrow() && has_ports)
+    };
     match &known {
         Some(live) if !live.retired => {}
-        // It keeps its audience.
-        Some(retired) if retired.users().is_narrow() && !is_chosen => {}
+        Some(retired) if keeps_audience(retired) && !is_chosen => {}
         Some(_) | None => {
             if !args.audience.separate {
                 check_name(client, name).await?;
@@ -125,9 +128,11 @@ async fn deploy(
     }
     choice::check_existing(client, population, args, &app, &deployed.spec).await?;
 
-    let ports = choice::known_ports(client, &app, &deployed.spec).await;
     let add = |spec: &mut Spec| {
-        spec.ports.extend(ports.iter().chain(&first.ports).cloned());
+        // A spec from a file must keep its version, because the owner's next file counts on from it.
+        if !spec.ports.is_empty() {
+            spec.ports.extend(first.ports.iter().cloned());
+        }
         if args.private && !spec.is_private() {
             spec.set_users(Audience::OWNER);
         }

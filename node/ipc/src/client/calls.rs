@@ -28,9 +28,12 @@ use crate::{
 const PAGES_MAX: usize = 4_096;
 
 impl Client {
-    /// Returns the node's pinned names.
+    /// Returns the node's pinned names, and in a closed network the claimed ones.
     pub async fn names(&self) -> Result<Vec<NameLine>, CallError> {
-        let Names { names } = self.call(&NameList {}).await?;
+        let Names { mut names, claimed } = self.call(&NameList {}).await?;
+        names.retain(|pin| claimed.iter().all(|line| line.name != pin.name));
+        names.extend(claimed);
+        names.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(names)
     }
 

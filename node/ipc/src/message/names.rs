@@ -13,8 +13,11 @@ pub struct NameList {}
 /// Result of `name.list`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Names {
-    /// The pins, and in a closed network all other names with a meaning, sorted by name.
+    /// The pins, sorted by name.
     pub names: Vec<NameLine>,
+    /// In a closed network, the names that mean an application which no pin names.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub claimed: Vec<NameLine>,
 }
 
 /// One pin, and the result of `name.set`.

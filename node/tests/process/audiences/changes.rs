@@ -42,6 +42,12 @@ async fn new_name_and_new_port_need_an_audience() {
         .fails("share 5001 --name db --to members", 1, "app access db")
         .await;
     server
+        .fails("share 5001 --name db --private", 1, "app access db")
+        .await;
+    server
+        .fails("app access db --remove server", 1, "app revoke")
+        .await;
+    server
         .text("share 5001 --name db --keep --to laptop,owner")
         .await;
 
@@ -57,6 +63,37 @@ async fn new_name_and_new_port_need_an_audience() {
             .await;
         assert_has(&text, &format!("audience:         {audience}"));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retirement_neither_ends_a_revocation_nor_opens_a_port() {
+    let server = Machine::first().await;
+    let laptop = server.admit("--label laptop").await;
+    server.home.replace("www/name", "site");
+    let deploy = "deploy www --name web --copies 0";
+    for line in [
+        deploy,
+        "app revoke web --node laptop",
+        "app retire web",
+        deploy,
+    ] {
+        server.text(line).await;
+    }
+    let revoked = &server.json("app access web").await["revoked"];
+    assert_eq!(*revoked, json!([laptop.node.id().await]));
+
+    for line in [
+        "share 5000 --name db --keep --to laptop",
+        "shares stop db",
+        "app retire db",
+    ] {
+        server.text(line).await;
+    }
+    server
+        .fails("share 5001 --name db", 2, "--to members")
+        .await;
+    let text = server.text("share 5000 --name db --keep --private").await;
+    assert_has(&text, "audience:         owner");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -95,7 +132,7 @@ async fn removal_cuts_connections_and_can_be_undone() {
         .fails("group add staff nas", 4, "network's key")
         .await;
     laptop.fails("app access db --add members", 4, "key").await;
-    nas.fails("app access db --remove laptop", 1, "remains")
+    nas.fails("app access db --remove laptop", 1, "keeps its access")
         .await;
     for (remover, removal, adder, addition) in [
         (

@@ -83,3 +83,27 @@ async fn first_deployment_of_a_later_version_is_closed_too() {
     assert_eq!(spec["access"]["send"], "owner");
     assert_eq!(spec["delivery"]["signed"], true);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn share_leaves_the_version_of_a_file_alone() {
+    let server = Machine::first().await;
+    let _laptop = server.admit("--label laptop").await;
+    server.text("id new --out team.key").await;
+
+    for version in [1, 1, 2] {
+        let access = "[access]\nconnect = 'laptop'";
+        let spec = format!("name = 'db'\nkind = 'service'\nversion = {version}\n{access}");
+        server.home.replace("db.toml", &spec);
+        server
+            .text("app sign db.toml --key team.key --out db.app")
+            .await;
+        server.text("app deploy db.app").await;
+        server
+            .text("share 5000 --name db --keep --key team.key")
+            .await;
+
+        let access = server.json("app access db").await;
+        assert_eq!(access["version"], version);
+        assert_eq!(access["serve"], json!(["owner"]));
+    }
+}

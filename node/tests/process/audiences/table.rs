@@ -117,6 +117,9 @@ impl Cast {
         let shown = AUDIENCES.map(|(name, ..)| listed.contains(&format!("{name} ")));
         assert_eq!(shown, [false, true, false, true], "{listed}");
         assert!(!guest.text("members").await.contains("clerk"));
+        guest.fails("resolve inside", 4, "--add visitor").await;
+        guest.fails("dicast", 4, "guest").await;
+        assert_ne!(code(&guest.run("ping clerk").await), 0);
     }
 }
 

@@ -13,14 +13,14 @@ pub(super) fn check(site: &Site, gatekeeper: Option<&Gatekeeper>) -> Option<Chec
     admission.own_claims().find_map(|(name, owner)| {
         let (roster, app) = (site.roster(), AppRef::new(name, owner));
         let record = roster.names.get(name)?;
-        let winner = roster.name_of(record.claimant?);
+        let winner = roster.name_of(record.claimant.or(record.bearer)?);
         if record.owner == Some(owner) || site.app(&app).ok()?.app.spec.retired {
             return None;
         }
 
         let cause = format!(
-            "the name {name} means the application at {winner}, which claimed it first; only the \
-             full name reaches this machine's"
+            "the name {name} belongs to {winner}, which bears it or claimed it first; only the \
+             full name reaches this machine's application"
         );
         let fix = format!("use another name, and then: opus-node app retire {app}");
         Some(bad("names", cause, fix))

@@ -29,8 +29,9 @@ pub(in crate::service) async fn list(
     let app = parse_app(&params.app)?;
     let after = params.after.as_deref().map(cursor_of).transpose()?;
     let service = ctx.handle.ask(move |core| {
-        core.subscribe(&app)
-            .and_then(|service| core.site().app(&app).map(|_| service))
+        let service = core.subscribe(&app)?;
+        let row = core.site().app(&app)?;
+        core.site().check_visible(row.app).map(|()| service)
     });
     let service = service.await?.map_err(refused)?;
     for _ in 0..TRIES {
