@@ -177,10 +177,10 @@ check("dialling a private service needs the permit", {}, async (a, b) => {
   const line = `--socket a.sock app permit ${app} --key owner.key`;
   const permit = async (node, role) =>
     lab.run(`${line} --role ${role} --node ${(await node.call("node.status")).peer_id}`);
-  const [, port] = await service(b);
-  await b.serve(app, port, { permit: await permit(b, "serve") });
-  await assert.rejects(a.dial(app), { code: "denied" });
-  const socket = await a.dial(app, port, { permit: await permit(a, "connect") });
+  const [, port] = await service(a);
+  await a.serve(app, port, { permit: await permit(a, "serve") });
+  await assert.rejects(b.dial(app), { code: "denied" });
+  const socket = await b.dial(app, port, { permit: await permit(b, "connect") });
   assert.equal(`${await buffer(socket.end("?"))}`, "?");
 });
 

@@ -206,9 +206,9 @@ class Services(Case):
             return lab.run(line + node.call("node.status")["peer_id"]).decode()
 
         with socket.create_server(("127.0.0.1", 0)) as server:
-            with self.b.serve(app, server.getsockname()[1], permit=permit(self.b, "serve")):
-                self.assertEqual(self.refusal(self.a.dial, app).code, "denied")
-                self.a.dial(app, permit=permit(self.a, "connect")).close()
+            with self.a.serve(app, server.getsockname()[1], permit=permit(self.a, "serve")):
+                self.assertEqual(self.refusal(self.b.dial, app).code, "denied")
+                self.b.dial(app, permit=permit(self.b, "connect")).close()
 
     def test_replica_states_its_capacity_and_url(self):
         offer = {"capacity": 10**10, "url": "https://example.org"}

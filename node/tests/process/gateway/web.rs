@@ -11,8 +11,8 @@ use tokio::{
 
 use crate::{
     bench::{
-        Bench, Chromium, Namespaces, Node, Process, assert_has, ends, eventually, noise, output_of,
-        printed, require_programs, until,
+        Bench, Chromium, Namespaces, Node, Process, assert_has, ends, noise, output_of, printed,
+        require_programs, until,
     },
     services::replica,
 };
@@ -157,18 +157,9 @@ async fn request_leaves_a_machine_that_has_vanished() {
 /// `TEST_SITE` may name a larger output of `cargo doc`.
 /// Makes `holder` lie: the server at `port` answers in place of its hosted replica.
 async fn divert_replica(bench: &Bench, holder: &Node, port: u16) {
-    let (pid, for_nodes) = (
-        format!("pid={},", holder.pid()),
-        holder.address("tcp").await,
-    );
-    let replica = eventually("the holder's replica", async || {
-        let table = output_of(bench.tool("ss", "-Hlntp")).await;
-        let own = table.lines().filter(|line| line.contains(&pid));
-        let mut ports = own.filter_map(|line| line.split_whitespace().nth(3)?.rsplit(':').next());
-        let found = ports.find(|port| for_nodes.split('/').all(|part| part != *port));
-        found.map(str::to_owned)
-    })
-    .await;
+    let line = holder.logs("listening on port").await;
+    let (_, rest) = line.split_once("listening on port ").unwrap();
+    let replica = rest.split(' ').next().unwrap();
 
     let rules = format!(
         "table ip lie {{ chain out {{ type nat hook output priority 0; \
@@ -193,6 +184,7 @@ async fn chromium_loads_a_verified_site_over_https() {
     fs::write(bench.path("doc/large"), noise(1 << 20)).unwrap();
     let site = env::var_os("TEST_SITE").map_or(bench.path("doc"), Into::into);
     let deploy = "--socket b/s deploy --name web --key owner.key";
+    bench.text("--socket c/s limit --hosting all").await;
     let deploy = format!("{deploy} --host {}", c.id().await);
     bench.text(&format!("{deploy} {}", site.display())).await;
     divert_replica(&bench, &c, 81).await;
