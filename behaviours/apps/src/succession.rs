@@ -155,8 +155,13 @@ impl Spec {
         };
 
         for ((key, old), (_, new)) in old.keys().into_iter().zip(new.keys()) {
-            let applies = key != "connect" || next.kind == AppKind::Service;
-            if applies && old.is_narrow() && new.circle == Circle::Omitted {
+            let unused: &[_] = match next.kind {
+                AppKind::Service => &["send"],
+                AppKind::Multicast | AppKind::MultiSender | AppKind::Unicast => {
+                    &["serve", "connect"]
+                }
+            };
+            if !unused.contains(&key) && old.is_narrow() && new.circle == Circle::Omitted {
                 let problem = format!("is missing, which would open it; write {key} = \"{old}\"");
                 return Err(SpecError::field(format!("access.{key}"), problem));
             }

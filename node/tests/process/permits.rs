@@ -191,7 +191,7 @@ async fn permit_is_stored_until_the_serial_rises() {
 async fn receiver_leaves_its_partners_when_its_permit_ends() {
     let network = Network::start(2).await;
     let tables = "[sla]\nreliability = 1.0\n[delivery]\npatience_ms = 120000\nkeep_s = 600\n\
-                  [access]\nreceive = \"owner\"\n";
+                  [access]\nsend = \"any\"\nreceive = \"owner\"\n";
     network.deploy("multicast", 1, tables).await;
     std::fs::write(network.bench.path("sent"), vec![7; 40 << 20]).unwrap();
     let has_partners = async || {

@@ -58,7 +58,7 @@ async fn deploy(
     let spec = format!(
         "name = \"{name}\"\nkind = \"{kind}\"\nversion = 1\n\
          components = [{{ start = \"wasm\", digest = {} }}]\n[sla]\ncurve = \"linear\"\n\
-         drain_ms = 100\nreliability = 1.0\n",
+         drain_ms = 100\nreliability = 1.0\n[access]\nsend = \"any\"\n",
         output["digest"]
     );
     bench.sign(name, &spec).await;

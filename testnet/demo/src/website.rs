@@ -23,12 +23,8 @@ use opus_apps::{App, AppRef, PeerName, Spec};
 use opus_config::{Apps, HostingScope};
 use opus_content::{Package, set_release, upload};
 use opus_core::{NodeId, OverlayId};
-use opus_ipc::{
-    client::Client,
-    message::{AppAttach, As, Port, Proto},
-};
 use opus_lab::Lab;
-use opus_runtime::{Handle, Subscription};
+use opus_runtime::{Handle, Subscription, components::NodeReplica};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -112,7 +108,6 @@ impl Website {
             let trip = |to| (lab.id(to), lab.config().topology.rtt_us(node, to));
             let site = WebNode {
                 handle: lab.handle(node).context("a node has stopped")?.clone(),
-                client: lab.client(node).await?,
                 app: app.app.clone(),
                 overlay: app.overlay,
                 trips_us: Arc::new((0..lab.len()).map(trip).collect()),
@@ -153,7 +148,6 @@ impl Website {
 #[derive(Clone)]
 struct WebNode {
     handle: Handle,
-    client: Client,
     app: AppRef,
     overlay: OverlayId,
     /// Round-trip time to each node.
@@ -184,23 +178,15 @@ impl WebNode {
             .clone();
         hosting.prepared(self.overlay, held.manifest, Ok(()));
         let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let port = Port {
-            proto: Proto::Tcp,
-            port: listener.local_addr()?.port(),
-        };
-        let attach = AppAttach {
-            app: held.app.clone(),
-            role: As::Replica,
-            lease: None,
-            ports: Some(vec![port]),
-            resume: None,
-        };
-        let attachment = self.client.attach(attach).await?;
+        let at = listener.local_addr()?;
+        let replica = NodeReplica::attach(self.handle.clone(), &held.app, at.port(), None).await;
+        let replica = replica.map_err(anyhow::Error::from_boxed)?;
         let mut host =
             opus_runtime::hosting::SiteHost::new(self.handle.clone(), self.overlay, held.clone())?;
         let listening = host.listen(listener);
         let released = async {
-            while watch.borrow().contains_key(&self.overlay) {
+            while watch.borrow().contains_key(&self.overlay) && replica.update(at, true, None).await
+            {
                 host.update(&held);
                 sleep(SECOND / 5).await;
             }
@@ -211,7 +197,6 @@ impl WebNode {
         }
 
         host.stop().await;
-        attachment.detach().await?;
         Ok(())
     }
 

@@ -109,10 +109,7 @@ async fn rival_claims_resolve_alike_and_the_loser_learns_it() {
         machine.reads("wiki", "one").await;
     }
     let checks = desk.node.doctor().await;
-    assert_has(
-        &format!("{checks:?}"),
-        "the name wiki means the application at server",
-    );
+    assert_has(&format!("{checks:?}"), "the name wiki belongs to server");
     assert!(
         server
             .node

@@ -184,7 +184,11 @@ async fn chromium_loads_a_verified_site_over_https() {
     fs::write(bench.path("doc/large"), noise(1 << 20)).unwrap();
     let site = env::var_os("TEST_SITE").map_or(bench.path("doc"), Into::into);
     let deploy = "--socket b/s deploy --name web --key owner.key";
-    bench.text("--socket c/s limit --hosting all").await;
+    for node in ["b", "c"] {
+        bench
+            .text(&format!("--socket {node}/s limit --hosting all"))
+            .await;
+    }
     let deploy = format!("{deploy} --host {}", c.id().await);
     bench.text(&format!("{deploy} {}", site.display())).await;
     divert_replica(&bench, &c, 81).await;
