@@ -28,6 +28,7 @@ use opus_runtime::{Handle, Subscription, components::NodeReplica};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
+    sync::watch,
     task::{AbortHandle, JoinSet},
     time::{Instant, sleep, sleep_until, timeout},
 };
@@ -104,12 +105,14 @@ impl Website {
         let mut tasks = JoinSet::new();
         let mut rates = Vec::new();
         let mut hosts = Vec::new();
+        let ports = watch::Sender::default();
         for node in 0..lab.len() {
             let trip = |to| (lab.id(to), lab.config().topology.rtt_us(node, to));
             let site = WebNode {
                 handle: lab.handle(node).context("a node has stopped")?.clone(),
                 app: app.app.clone(),
                 overlay: app.overlay,
+                ports: ports.clone(),
                 trips_us: Arc::new((0..lab.len()).map(trip).collect()),
             };
             let policy = Apps {
@@ -152,6 +155,8 @@ struct WebNode {
     overlay: OverlayId,
     /// Round-trip time to each node.
     trips_us: Arc<BTreeMap<NodeId, u64>>,
+    /// The local port of each node's replica, to which a tunnel would lead.
+    ports: watch::Sender<BTreeMap<NodeId, u16>>,
 }
 
 impl WebNode {
@@ -179,6 +184,8 @@ impl WebNode {
         hosting.prepared(self.overlay, held.manifest, Ok(()));
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let at = listener.local_addr()?;
+        let register = |ports: &mut BTreeMap<_, _>| ports.extend([(self.handle.me(), at.port())]);
+        self.ports.send_modify(register);
         let replica = NodeReplica::attach(self.handle.clone(), &held.app, at.port(), None).await;
         let replica = replica.map_err(anyhow::Error::from_boxed)?;
         let mut host =
@@ -240,7 +247,7 @@ impl WebNode {
     async fn get(&self, service: &Subscription) -> anyhow::Result<()> {
         service.wait(SECOND).await;
         let replica = service.ask(1, None).pop().context("no replica")?.replica;
-        let port = replica.ports.first().context("no port")?.port;
+        let port = self.ports.borrow()[&replica.contact.id];
         // The replica runs in this process, so emulate the round trip to its node.
         sleep(Duration::from_micros(self.trips_us[&replica.contact.id])).await;
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;

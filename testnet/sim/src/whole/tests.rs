@@ -62,9 +62,12 @@ fn assert_planted_found(
         breaches.iter().any(|breach| breach.promise == promise)
     };
 
-    let plans = (0..SEEDS_TO_FIND).map(|seed| SMALL.plan(seed));
-    let mut promising = plans.filter(|plan| may_show(plan, OwnerPlan::draw(plan)));
-    let plan = promising.find(finds).expect("some seed breaks the promise");
+    let plans = (0..).map(|seed| SMALL.plan(seed));
+    let promising = plans.filter(|plan| may_show(plan, OwnerPlan::draw(plan)));
+    let found = (0..SEEDS_TO_FIND)
+        .zip(promising)
+        .find(|(_, plan)| finds(plan));
+    let (_, plan) = found.expect("some seed breaks the promise");
 
     let (_, breaches) = SMALL.play(&plan, healthy);
     assert!(breaches.is_empty(), "{}\n{plan}", breaches[0]);
