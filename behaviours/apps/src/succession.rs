@@ -183,7 +183,7 @@ impl Spec {
     }
 }
 
-/// Applies to the audience in force what its owner has changed from the `earlier` file to the `new`.
+/// Applies to the audience in force the owner's edits from the `earlier` file to the `new` one.
 fn edited(in_force: &Audience, earlier: &Audience, new: &Audience) -> Audience {
     fn merge<T: Ord + Clone>([in_force, earlier, new]: [&BTreeSet<T>; 3]) -> BTreeSet<T> {
         &(in_force - &(earlier - new)) | &(new - earlier)

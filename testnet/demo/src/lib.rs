@@ -208,7 +208,7 @@ impl DemoRun<'_> {
         let stream = self.network.stream(&apps[1], ends, STREAM).await?;
         let lab = &self.network.lab;
         let handles = lab.running().map(|(_, handle)| handle.clone());
-        let website = Website::open(lab, &apps[2], RATE).await?;
+        let website = Website::open(lab, &apps[2], RATE)?;
         let began = Instant::now();
         let overlays = apps.each_ref().map(|app| app.overlay);
         let sampling = Sampler::begin(handles.collect(), overlays, Arc::clone(&website.counts));

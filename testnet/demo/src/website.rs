@@ -100,7 +100,7 @@ impl Website {
     }
 
     /// Turns hosting on at every node, and starts its visitors.
-    pub(super) async fn open(lab: &Lab, app: &App, rate: u32) -> anyhow::Result<Self> {
+    pub(super) fn open(lab: &Lab, app: &App, rate: u32) -> anyhow::Result<Self> {
         let counts = Arc::new(Counts::default());
         let mut tasks = JoinSet::new();
         let mut rates = Vec::new();

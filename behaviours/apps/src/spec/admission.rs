@@ -95,7 +95,7 @@ impl Spec {
                 || permit.is_some_and(|permit| permit.serial >= self.serial()))
     }
 
-    /// Returns the number of other nodes that should hold the release, without a store's former hosts.
+    /// Returns how many other nodes should hold the release, without a store's former hosts.
     pub fn wanted_copies(&self) -> usize {
         let Some(content) = &self.content else {
             return 0;

@@ -129,7 +129,7 @@ async fn deploy(
     choice::check_existing(client, population, args, &app, &deployed.spec).await?;
 
     let add = |spec: &mut Spec| {
-        // A spec from a file must keep its version, because the owner's next file counts on from it.
+        // A spec from a file keeps its version, because the owner's next file counts on from it.
         if !spec.ports.is_empty() {
             spec.ports.extend(first.ports.iter().cloned());
         }
