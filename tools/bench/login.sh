@@ -1,5 +1,5 @@
 #!/bin/bash
-# Requests a second at one gateway with and without a login, for a mirrored site and a shared server.
+# Requests a second at a gateway with and without a login, for a mirrored site and a shared server.
 #
 #   tools/bench/login.sh target/release      # needs wrk, nginx, curl, iproute2 and two cores
 #
@@ -39,7 +39,8 @@ compare() { # SERVICE PORT
       best[side]=$((now > best[side] ? now : best[side]))
     done
   done
-  echo "$1 ${best[*]}" | awk '{ printf "%s: public %d/s, login %d/s (%.2f)\n", $1, $2, $3, $3 / $2 }'
+  echo "$1 ${best[*]}" |
+    awk '{ printf "%s: public %d/s, login %d/s (%.2f)\n", $1, $2, $3, $3 / $2 }'
 }
 
 mkdir "$dir/site"
