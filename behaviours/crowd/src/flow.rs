@@ -47,9 +47,11 @@ pub(crate) struct CrowdFlow {
     pub(crate) news: Vec<u64>,
     /// The size of each piece by number, if the driver knows them beforehand.
     pub(crate) sizes: Vec<u32>,
-    /// At the source of a listed flow: granted pieces, and when they are offered again. Bounded
-    /// by the held pieces.
-    pub(crate) withheld: BTreeMap<u64, Time>,
+    /// At the source of a listed flow: granted pieces, each with its receiver and the time at
+    /// which it is offered again. Bounded by the held pieces.
+    pub(crate) withheld: BTreeMap<u64, (NodeId, Time)>,
+    /// Whether early pieces go first.
+    pub(crate) is_ordered: bool,
     usual_bytes: usize,
     /// Of a stream: the held pieces.
     pub(crate) live: BTreeMap<u64, StoredPiece>,
@@ -76,6 +78,7 @@ impl CrowdFlow {
             news: Vec::new(),
             sizes: Vec::new(),
             withheld: BTreeMap::new(),
+            is_ordered: true,
             usual_bytes: PIECE_BYTES,
             live: BTreeMap::new(),
             parities: Parities::default(),

@@ -204,6 +204,11 @@ impl Supply {
         self.latency + REQUEST_COST.mul_f64(queued) + FAILURE_COST.mul_f64(self.failures)
     }
 
+    /// The bytes that it answers promptly.
+    pub(crate) const fn window(&self) -> usize {
+        self.window.limit()
+    }
+
     /// Whether its offers make a piece less rare.
     pub(crate) fn is_reliable(&self) -> bool {
         self.failures < 1.0

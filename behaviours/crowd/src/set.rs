@@ -2,9 +2,9 @@
 
 use std::{collections::VecDeque, ops::Range};
 
-/// Maximum span of the bitmap: 32 GiB of full pieces. Overflow: the set restarts at the new piece,
+/// Maximum span of the bitmap: 2 million pieces. Overflow: the set restarts at the new piece,
 /// which belongs to another incarnation of the source.
-const SPAN_WORDS_MAX: u64 = 8_192;
+const SPAN_WORDS_MAX: u64 = 32_768;
 /// Maximum length of the bitmap in an announcement.
 pub(crate) const SUMMARY_WORDS_MAX: usize = 64;
 

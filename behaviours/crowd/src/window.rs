@@ -19,6 +19,10 @@ impl Window {
         self.used == 0 || self.used + bytes <= self.limit
     }
 
+    pub(crate) const fn limit(&self) -> usize {
+        self.limit
+    }
+
     pub(crate) const fn used(&self) -> usize {
         self.used
     }

@@ -2,16 +2,16 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use opus_core::{NodeId, OverlayId, Time};
+use opus_core::{NodeId, Offence, Output, OverlayId, Seed, Time};
 use rand::RngExt as _;
 
 use crate::{
-    command::{Event, HostingTerms},
+    command::{Event, HostingTerms, PieceRef},
     ctx::SpreadCtx,
     tracker::HolderTable,
-    transfer::PieceTransfer,
+    transfer::{PieceTransfer, TransferOutput, WINDOW_BYTES_MAX},
     turns::SPARE_INTERVAL,
-    wire::{Holder, HolderDuty, HolderRoster, Standing, Subject},
+    wire::{Holder, HolderDuty, HolderRoster, Standing, Subject, TransferStep},
 };
 
 /// Interval between reports during a transfer, and while a user waits.
@@ -52,7 +52,7 @@ impl Holding {
     pub(crate) fn new(ctx: &mut SpreadCtx, app: OverlayId, terms: HostingTerms) -> Self {
         let mut holding = Self {
             app,
-            transfer: PieceTransfer::new(ctx, app, terms.manifest, terms.origin),
+            transfer: transfer_from(ctx, terms.origin),
             table: None,
             keeps_copy: terms.has_content,
             copies_peak: 0,
@@ -102,7 +102,7 @@ impl Holding {
 
     /// Whether all pieces of the inventory are on disk.
     pub const fn is_complete(&self) -> bool {
-        self.transfer.missing == 0
+        self.transfer.missing() == 0
     }
 
     /// The root's latest roster, and its time.
@@ -117,7 +117,7 @@ impl Holding {
             manifest, origin, ..
         } = self.terms;
         if old.manifest != manifest || old.origin != origin {
-            self.transfer = PieceTransfer::new(ctx, self.app, manifest, origin);
+            self.transfer = transfer_from(ctx, origin);
         }
         if old.manifest != manifest || old_root != self.root() || old.epoch != self.terms.epoch {
             self.restart_reports(ctx);
@@ -146,8 +146,41 @@ impl Holding {
         }
         let listed = self.roster.iter().flat_map(|it| &it.1.holders);
         let sources = listed.filter(|it| it.duty < HolderDuty::Spare && it.contact.id != ctx.me.id);
-        let sources: Vec<_> = sources.map(|it| &it.contact).collect();
-        self.transfer.poll(ctx, &sources);
+        let sources: Vec<_> = sources.map(|holder| &holder.contact).collect();
+        let ids: Vec<NodeId> = sources.iter().map(|contact| contact.id).collect();
+        self.transfer.poll(ctx.now, &ids, |id| {
+            let holder = sources.iter().find(|contact| contact.id == id);
+            holder.is_some_and(|contact| ctx.reach(contact))
+        });
+        self.drain(ctx);
+    }
+
+    /// Passes on the outputs of the transfer.
+    pub(crate) fn drain(&mut self, ctx: &mut SpreadCtx) {
+        let (app, manifest) = (self.app, self.terms.manifest);
+        let piece = |number| PieceRef {
+            app,
+            manifest,
+            number,
+        };
+
+        while let Some(output) = self.transfer.poll_output() {
+            match output {
+                TransferOutput::Send(to, step) => {
+                    ctx.send(to, app, Subject::Transfer(manifest, step));
+                }
+                TransferOutput::Read(to, number) => {
+                    ctx.emit(Event::Read(to, piece(number), self.transfer.digest(number)));
+                }
+                TransferOutput::Write(number, bytes) => {
+                    ctx.emit(Event::Write(piece(number), bytes));
+                }
+                TransferOutput::Forged(from, _) => {
+                    ctx.outputs
+                        .push_back(Output::Penalise(from, Offence::Forged));
+                }
+            }
+        }
     }
 
     pub(crate) fn on_connected(&mut self, peer: NodeId) {
@@ -158,6 +191,7 @@ impl Holding {
     }
 
     pub(crate) fn on_disconnected(&mut self, now: Time, peer: NodeId) {
+        self.transfer.on_disconnected(now, peer);
         if let Some(table) = &mut self.table {
             table.on_disconnected(now, peer);
         }
@@ -185,7 +219,14 @@ impl Holding {
             Subject::Transfer(manifest, step)
                 if manifest == self.terms.manifest && self.terms.allows(from) =>
             {
-                self.transfer.on_step(ctx, from, step);
+                if let TransferStep::Get(number, _) = step
+                    && !ctx.admit_receiver(from)
+                {
+                    self.transfer.send_piece(from, number, None);
+                } else {
+                    self.transfer.on_step(ctx.now, from, step);
+                }
+                self.drain(ctx);
             }
             Subject::Logs(first) if from == self.terms.origin => {
                 ctx.emit(Event::Logs(self.app, first));
@@ -205,11 +246,11 @@ impl Holding {
             contact: ctx.me.clone(),
             duty: self.duty(),
             manifest: self.terms.manifest,
-            bytes: self.transfer.bytes,
+            bytes: self.transfer.bytes(),
             state: self.terms.state.clone(),
             standing: None,
         };
-        if !self.is_complete() && ctx.now - self.transfer.last_progress > STALL_TIMEOUT {
+        if !self.is_complete() && ctx.now - self.transfer.last_progress() > STALL_TIMEOUT {
             let problem = "no node within reach sends the missing pieces; deploy the content again";
             own.state.problem.get_or_insert(problem.to_owned());
         }
@@ -371,4 +412,9 @@ impl Holding {
     pub(crate) fn root(&self) -> Option<NodeId> {
         self.terms.root.as_ref().map(|it| it.id)
     }
+}
+
+fn transfer_from(ctx: &mut SpreadCtx, origin: NodeId) -> PieceTransfer {
+    let seed = Seed::new(ctx.rng.random());
+    PieceTransfer::new(ctx.now, ctx.me.id, origin, WINDOW_BYTES_MAX, seed)
 }

@@ -11,6 +11,9 @@
 //! [`manifest`] lists. [`CopyProgress`], [`CopyRoom`] and [`ReleaseChoice`] make the decisions
 //! about each copy, and [`Standby`] about its process.
 //!
+//! `send` and `receive` move their files with the same [`PieceTransfer`]. [`tree`] is their
+//! manifest, and [`offer`] has their messages.
+//!
 //! [`module`] is a second protocol, which downloads WebAssembly modules by their digest.
 //!
 //! Weaknesses: the root is trusted with the roster, and each node with its report. A node can
@@ -31,6 +34,7 @@ mod machine;
 pub mod manifest;
 mod mirror;
 pub mod module;
+pub mod offer;
 mod progress;
 mod room;
 mod standby;
@@ -38,6 +42,7 @@ mod standby;
 mod tests;
 mod tracker;
 mod transfer;
+pub mod tree;
 mod turns;
 mod wire;
 
@@ -51,6 +56,6 @@ pub use crate::{
     progress::{CopyFacts, CopyProgress, DiskCommand},
     room::{CopyRoom, RoomShortage},
     standby::{Standby, StandbyFacts, StandbyStop},
-    transfer::WINDOW_BYTES_MAX,
-    wire::{Holder, HolderDuty, HolderRoster, HolderState, Message, PART_BYTES},
+    transfer::{PieceTransfer, TransferOutput, WINDOW_BYTES_MAX},
+    wire::{Holder, HolderDuty, HolderRoster, HolderState, Message, PART_BYTES, TransferStep},
 };

@@ -67,7 +67,7 @@ impl Spread {
             }
             Command::Inventory(app, pieces) => {
                 let holding = self.apps.get_mut(&app)?;
-                holding.transfer.set_inventory(ctx, &pieces);
+                holding.transfer.set_inventory(ctx.now, &pieces);
                 holding.poll(ctx);
             }
             Command::Written(piece) => {
@@ -75,19 +75,25 @@ impl Spread {
                     .apps
                     .get_mut(&piece.app)
                     .filter(|it| it.terms.manifest == piece.manifest)?;
-                holding.transfer.on_written(ctx, piece.number);
+                holding.transfer.on_written(ctx.now, piece.number);
+                holding.drain(ctx);
             }
             Command::Send(to, piece, bytes) => {
                 let holding = self
                     .apps
-                    .get(&piece.app)
+                    .get_mut(&piece.app)
                     .filter(|it| it.terms.manifest == piece.manifest)?;
                 // The node may have been removed during the read.
                 if holding.terms.allows(to) {
-                    holding.transfer.send_piece(ctx, to, piece.number, bytes);
+                    holding.transfer.send_piece(to, piece.number, bytes);
+                    holding.drain(ctx);
                 }
             }
-            Command::Need(app, digest) => self.apps.get_mut(&app)?.transfer.need(ctx, digest),
+            Command::Need(app, digest) => {
+                let holding = self.apps.get_mut(&app)?;
+                holding.transfer.need(ctx.now, digest);
+                holding.drain(ctx);
+            }
             Command::Lines(app, first, next, lines) => {
                 let origin = self.apps.get(&app)?.terms.origin;
                 ctx.send(origin, app, Subject::Lines(first, next, lines));

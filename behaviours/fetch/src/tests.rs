@@ -201,7 +201,7 @@ fn requests_to_a_fast_holder_fit_its_queue() {
     let seen = Rc::clone(&peak);
     all.net.lose_if(move |_, _, _, message| {
         if let Subject::Transfer(_, step) = &message.1 {
-            open += usize::from(matches!(step, TransferStep::Get(_)));
+            open += usize::from(matches!(step, TransferStep::Get(..)));
             open -= usize::from(matches!(step, TransferStep::Part(_, PIECE_BYTES, _)));
         }
         seen.set(open.max(seen.get()));
@@ -362,7 +362,7 @@ fn strangers_get_neither_private_pieces_nor_rosters_nor_logs() {
     );
     for (from, events) in [(node(1), 0), (node(0), 2)] {
         for subject in [
-            Subject::Transfer(MANIFEST, TransferStep::Get(1)),
+            Subject::Transfer(MANIFEST, TransferStep::Get(1, false)),
             Subject::Logs(0),
         ] {
             all.net.receive(node(2), from, Message(APP, subject));
@@ -377,7 +377,7 @@ fn guest_gets_no_piece_of_a_site_that_any_member_may_hold() {
     all.terms.guests = [node(1), node(3)].into();
     assert_eq!(all.run(10), [node(2)]);
 
-    let request = Subject::Transfer(MANIFEST, TransferStep::Get(1));
+    let request = Subject::Transfer(MANIFEST, TransferStep::Get(1, false));
     all.net.receive(node(2), node(1), Message(APP, request));
     assert!(all.net.events.is_empty());
 }
@@ -409,7 +409,7 @@ fn removed_host_gets_neither_offers_nor_a_piece_that_was_being_read() {
             manifest: MANIFEST,
             number: 0,
         };
-        let ask = Message(APP, Subject::Transfer(MANIFEST, TransferStep::Ask));
+        let ask = Message(APP, Subject::Transfer(MANIFEST, TransferStep::Ask(false)));
         all.net.receive(node(0), node(1), ask);
         all.net
             .command(node(0), Command::Send(node(1), first, Some(piece(0))));

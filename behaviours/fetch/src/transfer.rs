@@ -1,19 +1,19 @@
-//! The transfer of one release: translates between a [`Crowd`] and the wire, verifies pieces, and
-//! passes them to the disk.
+//! The transfer of one release or one `send`: translates between a [`Crowd`] and the wire,
+//! verifies pieces, and passes them to the disk.
 //!
 //! The crowd decides which piece to request from which holder, and which pieces to offer. The
 //! release is its one listed flow, with the origin as the source. The wire has no partnerships, so
-//! each reachable holder of the roster counts as a neighbour that has greeted this node.
+//! each reachable holder counts as a neighbour that has greeted this node.
 
 mod link;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
 };
 
 use bytes::Bytes;
-use opus_core::{Contact, NodeId, Offence, Output, OverlayId, Seed, Time};
+use opus_core::{NodeId, Rng, Seed, Time};
 use opus_crowd::{
     Announcement, Bulk, Crowd, FlowNote, PartnerStep, PieceId, Standing, StoredPiece,
 };
@@ -22,14 +22,12 @@ use rand::RngExt as _;
 use self::link::{HolderLink, PartResult};
 use crate::{
     Digest,
-    command::{Event, PieceRef},
-    ctx::SpreadCtx,
     manifest::{PIECE_BYTES, Piece},
-    wire::{PART_BYTES, Subject, TransferStep},
+    wire::{PART_BYTES, TransferStep},
 };
 
-/// Maximum bytes requested from one holder, whose queue drops parts beyond twice as many. At a
-/// round trip of 100 ms, this gives 80 Mbit/s.
+/// Maximum bytes requested from one hosting node, whose queue drops parts beyond twice as many. At
+/// a round trip of 100 ms, this gives 80 Mbit/s.
 pub const WINDOW_BYTES_MAX: usize = 4 * PIECE_BYTES;
 /// A smaller piece counts with this size, which limits the number of messages in that queue.
 const REQUEST_BYTES_MIN: usize = 8 << 10;
@@ -46,21 +44,39 @@ const PEERS_MAX: usize = 32;
 /// The tag of the crowd's only flow.
 const FLOW: u64 = 0;
 
+/// One holder's part in a transfer. After each call, drain [`PieceTransfer::poll_output`].
 #[derive(Debug)]
-pub(crate) struct PieceTransfer {
-    app: OverlayId,
-    manifest: Digest,
+pub struct PieceTransfer {
+    me: NodeId,
     origin: NodeId,
+    rng: Rng,
+    outputs: VecDeque<TransferOutput>,
+    /// Maximum bytes requested from one holder.
+    window_bytes: usize,
     crowd: Crowd,
-    /// The size of the index is 0 until it has arrived.
+    /// The size of a release's index is 0 until it has arrived.
     pieces: Vec<Piece>,
-    pub(crate) missing: usize,
-    pub(crate) bytes: u64,
-    pub(crate) last_progress: Time,
+    missing: usize,
+    bytes: u64,
+    last_progress: Time,
+    is_alone: bool,
     /// The crowd's partners. Empty while no piece is missing.
     links: BTreeMap<NodeId, HolderLink>,
     liars: BTreeSet<NodeId>,
     unwritten: BTreeMap<usize, UnwrittenPiece>,
+}
+
+/// A request to the driver of a [`PieceTransfer`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TransferOutput {
+    /// Send this step.
+    Send(NodeId, TransferStep),
+    /// Read this piece for this holder, and call [`PieceTransfer::send_piece`].
+    Read(NodeId, usize),
+    /// Store this verified piece, and call [`PieceTransfer::on_written`].
+    Write(usize, Bytes),
+    /// This holder has sent wrong bytes for this piece, and gets no more requests.
+    Forged(NodeId, usize),
 }
 
 /// A verified piece on its way to the disk. The crowd learns of it once it can be served.
@@ -71,22 +87,20 @@ struct UnwrittenPiece {
 }
 
 impl PieceTransfer {
-    pub(crate) fn new(
-        ctx: &mut SpreadCtx,
-        app: OverlayId,
-        manifest: Digest,
-        origin: NodeId,
-    ) -> Self {
-        let rng = Seed::new(ctx.rng.random()).rng();
+    /// Creates a transfer without pieces. `window_bytes` is the most that one link may queue.
+    pub fn new(now: Time, me: NodeId, origin: NodeId, window_bytes: usize, seed: Seed) -> Self {
         Self {
-            app,
-            manifest,
+            me,
             origin,
-            crowd: Crowd::new(ctx.now, ctx.me.id, Bulk::File, rng),
+            rng: seed.derive("inventories", 0).rng(),
+            outputs: VecDeque::new(),
+            window_bytes,
+            crowd: Crowd::new(now, me, Bulk::File, seed.rng()),
             pieces: Vec::new(),
             missing: 0,
             bytes: 0,
-            last_progress: ctx.now,
+            last_progress: now,
+            is_alone: false,
             links: BTreeMap::new(),
             liars: BTreeSet::new(),
             unwritten: BTreeMap::new(),
@@ -94,92 +108,126 @@ impl PieceTransfer {
     }
 
     /// Restarts the transfer with these pieces, each with whether it is on disk.
-    pub(crate) fn set_inventory(&mut self, ctx: &mut SpreadCtx, inventory: &[(Piece, bool)]) {
+    pub fn set_inventory(&mut self, now: Time, inventory: &[(Piece, bool)]) {
+        let seed = Seed::new(self.rng.random());
         *self = Self {
             pieces: inventory.iter().map(|&(piece, _)| piece).collect(),
             missing: inventory.len(),
             liars: std::mem::take(&mut self.liars),
-            ..Self::new(ctx, self.app, self.manifest, self.origin)
+            ..Self::new(now, self.me, self.origin, self.window_bytes, seed)
         };
 
         let size_of = |piece: &Piece| u32::try_from(piece.bytes).unwrap_or(u32::MAX);
         let sizes = self.pieces.iter().map(size_of).collect();
-        self.crowd.open_flow(ctx.now, FLOW, self.origin);
+        self.crowd.open_flow(now, FLOW, self.origin);
         self.crowd.set_sizes(FLOW, sizes);
-        self.crowd.want(ctx.now, FLOW, 0..inventory.len() as u64);
+        self.crowd.want(now, FLOW, 0..inventory.len() as u64);
 
         for (number, &(_, is_stored)) in inventory.iter().enumerate() {
             if is_stored {
-                self.on_stored(ctx.now, None, number);
+                self.on_stored(now, None, number);
             }
         }
     }
 
-    /// Fires the crowd's timers, and asks the other holders for their offers while pieces are
-    /// missing.
-    pub(crate) fn poll(&mut self, ctx: &mut SpreadCtx, holders: &[&Contact]) {
-        self.expire(ctx.now);
+    /// Requests early pieces first, until the next inventory. That suits the disks of a sole
+    /// receiver. Several would compete for the same pieces.
+    pub fn prefer_order(&mut self) {
+        self.crowd.prefer_order(FLOW);
+    }
+
+    /// Fires the crowd's timers, and asks the other `holders` for their offers while pieces are
+    /// missing. `reach` returns whether one is connected.
+    pub fn poll(&mut self, now: Time, holders: &[NodeId], reach: impl FnMut(NodeId) -> bool) {
+        self.expire(now);
+        self.is_alone = holders == [self.origin];
 
         let is_needless = |&(peer, link): &(&NodeId, &HolderLink)| {
-            let is_listed = holders.iter().any(|holder| holder.id == *peer);
-            self.missing == 0
-                || !ctx.connected.contains(peer)
-                || (!is_listed && link.sent.is_empty())
+            self.missing == 0 || (!holders.contains(peer) && link.sent.is_empty())
         };
         let needless = self.links.iter().filter(is_needless);
         for peer in needless.map(|(&peer, _)| peer).collect::<Vec<_>>() {
-            self.close_link(ctx.now, peer);
+            self.on_disconnected(now, peer);
         }
 
         if self.missing == 0 {
-            self.last_progress = ctx.now;
+            self.last_progress = now;
         } else {
-            self.ask(ctx, holders);
+            self.ask(now, holders, reach);
         }
 
-        self.crowd.handle_timeout(ctx.now);
-        self.drain(ctx);
+        self.crowd.handle_timeout(now);
+        self.drain(now);
     }
 
-    pub(crate) fn on_step(&mut self, ctx: &mut SpreadCtx, from: NodeId, step: TransferStep) {
+    /// Handles a step from a node that may take part.
+    pub fn on_step(&mut self, now: Time, from: NodeId, step: TransferStep) {
         match step {
-            TransferStep::Ask => self.on_ask(ctx, from),
-            TransferStep::Get(number) => self.on_get(ctx, from, number),
-            TransferStep::Offers(bitmap) => self.on_offers(ctx.now, from, &bitmap),
-            TransferStep::Lacks(number) => self.on_lacks(ctx.now, from, number),
+            TransferStep::Ask(is_alone) => self.on_ask(now, from, is_alone),
+            TransferStep::Get(number, is_alone) => self.on_get(now, from, number, is_alone),
+            TransferStep::Offers(bitmap) => self.on_offers(now, from, &bitmap),
+            TransferStep::Lacks(number) => self.on_lacks(now, from, number),
             TransferStep::Part(number, offset, part) => {
-                self.on_part(ctx, from, number, offset, &part);
+                self.on_part(now, from, number, offset, &part);
             }
         }
-        self.drain(ctx);
+        self.drain(now);
     }
 
-    pub(crate) fn send_piece(
-        &self,
-        ctx: &mut SpreadCtx,
-        to: NodeId,
-        number: usize,
-        bytes: Option<Bytes>,
-    ) {
+    /// Forgets all that was on its way to or from `peer`.
+    pub fn on_disconnected(&mut self, now: Time, peer: NodeId) {
+        if self.links.remove(&peer).is_some() {
+            self.crowd.set_neighbours(now, self.links.keys().copied());
+        }
+        self.crowd.on_disconnected(now, peer);
+    }
+
+    /// The next request to the driver.
+    pub fn poll_output(&mut self) -> Option<TransferOutput> {
+        self.outputs.pop_front()
+    }
+
+    /// The number of pieces that are not on disk.
+    pub const fn missing(&self) -> usize {
+        self.missing
+    }
+
+    /// The size of the pieces that are on disk.
+    pub const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// When a part last arrived, or nothing was missing.
+    pub const fn last_progress(&self) -> Time {
+        self.last_progress
+    }
+
+    pub(crate) fn digest(&self, number: usize) -> Digest {
+        self.pieces[number].digest
+    }
+
+    /// Answers a [`TransferOutput::Read`]. Without bytes, the request is refused.
+    pub fn send_piece(&mut self, to: NodeId, number: usize, bytes: Option<Bytes>) {
         let Some(bytes) = bytes else {
-            return self.send(ctx, to, TransferStep::Lacks(number));
+            return self.send(to, TransferStep::Lacks(number));
         };
         for offset in (0..=bytes.len()).step_by(PART_BYTES) {
             let part = bytes.slice(offset..bytes.len().min(offset + PART_BYTES));
-            self.send(ctx, to, TransferStep::Part(number, offset, part));
+            self.send(to, TransferStep::Part(number, offset, part));
         }
     }
 
-    pub(crate) fn on_written(&mut self, ctx: &mut SpreadCtx, number: usize) {
+    /// Confirms a [`TransferOutput::Write`].
+    pub fn on_written(&mut self, now: Time, number: usize) {
         let from = self.unwritten.remove(&number).map(|piece| piece.from);
         if self.crowd.lacks(piece_id(number)) {
-            self.on_stored(ctx.now, from, number);
+            self.on_stored(now, from, number);
         }
-        self.drain(ctx);
+        self.drain(now);
     }
 
     /// Fetches a missing or damaged piece before all others.
-    pub(crate) fn need(&mut self, ctx: &mut SpreadCtx, digest: Digest) {
+    pub(crate) fn need(&mut self, now: Time, digest: Digest) {
         let Some(number) = self.pieces.iter().position(|piece| piece.digest == digest) else {
             return;
         };
@@ -190,8 +238,8 @@ impl PieceTransfer {
             self.missing += 1;
             self.bytes -= self.pieces[number].bytes as u64;
         }
-        self.crowd.hasten(ctx.now, id);
-        self.drain(ctx);
+        self.crowd.hasten(now, id);
+        self.drain(now);
     }
 
     fn on_stored(&mut self, now: Time, from: Option<NodeId>, number: usize) {
@@ -224,17 +272,17 @@ impl PieceTransfer {
         });
     }
 
-    fn ask(&mut self, ctx: &mut SpreadCtx, holders: &[&Contact]) {
+    fn ask(&mut self, now: Time, holders: &[NodeId], mut reach: impl FnMut(NodeId) -> bool) {
         let interval = ASK_INTERVAL_PER_PIECE * u32::try_from(self.pieces.len()).unwrap_or(0)
             + ASK_INTERVAL_PER_HOLDER * u32::try_from(holders.len()).unwrap_or(0);
 
-        for holder in holders {
-            let has_room = self.links.len() < PEERS_MAX || self.links.contains_key(&holder.id);
-            if has_room && !self.liars.contains(&holder.id) && ctx.reach(holder) {
-                let link = self.open_link(ctx.now, holder.id);
-                if link.next_ask <= ctx.now {
-                    link.next_ask = ctx.now + interval;
-                    self.send(ctx, holder.id, TransferStep::Ask);
+        for &holder in holders {
+            let has_room = self.links.len() < PEERS_MAX || self.links.contains_key(&holder);
+            if has_room && !self.liars.contains(&holder) && reach(holder) {
+                let link = self.open_link(now, holder);
+                if link.next_ask <= now {
+                    link.next_ask = now + interval;
+                    self.send(holder, TransferStep::Ask(self.is_alone));
                 }
             }
         }
@@ -254,30 +302,20 @@ impl PieceTransfer {
         self.links.entry(peer).or_default()
     }
 
-    fn close_link(&mut self, now: Time, peer: NodeId) {
-        self.links.remove(&peer);
-        self.crowd.set_neighbours(now, self.links.keys().copied());
-        self.crowd.on_disconnected(now, peer);
-    }
-
-    fn on_ask(&mut self, ctx: &mut SpreadCtx, from: NodeId) {
-        let offers = self.crowd.grantable(ctx.now, FLOW);
+    fn on_ask(&mut self, now: Time, from: NodeId, is_alone: bool) {
+        let offers = self.crowd.grantable(now, FLOW, is_alone);
         let mut bitmap = vec![0_u8; self.pieces.len().div_ceil(8)];
         for number in (0..self.pieces.len()).filter(|&number| offers.contains(number as u64)) {
             bitmap[number / 8] |= 1 << (number % 8);
         }
-        self.send(ctx, from, TransferStep::Offers(bitmap.into()));
+        self.send(from, TransferStep::Offers(bitmap.into()));
     }
 
-    fn on_get(&mut self, ctx: &mut SpreadCtx, from: NodeId, number: usize) {
-        if number < self.pieces.len()
-            && ctx.admit_receiver(from)
-            && self.crowd.grant(ctx.now, piece_id(number))
-        {
-            let digest = self.pieces[number].digest;
-            ctx.emit(Event::Read(from, self.piece_ref(number), digest));
+    fn on_get(&mut self, now: Time, from: NodeId, number: usize, is_alone: bool) {
+        if self.crowd.grant(now, from, is_alone, piece_id(number)) {
+            self.outputs.push_back(TransferOutput::Read(from, number));
         } else {
-            self.send(ctx, from, TransferStep::Lacks(number));
+            self.send(from, TransferStep::Lacks(number));
         }
     }
 
@@ -310,45 +348,37 @@ impl PieceTransfer {
         }
     }
 
-    fn on_part(
-        &mut self,
-        ctx: &mut SpreadCtx,
-        from: NodeId,
-        number: usize,
-        offset: usize,
-        part: &[u8],
-    ) {
+    fn on_part(&mut self, now: Time, from: NodeId, number: usize, offset: usize, part: &[u8]) {
         let Some(link) = self.links.get_mut(&from) else {
             return;
         };
 
-        match link.on_part(ctx.now, number, offset, part) {
+        match link.on_part(now, number, offset, part) {
             PartResult::Unrequested => {}
-            PartResult::Incomplete => self.last_progress = ctx.now,
-            PartResult::Gap => self.crowd.on_useless(ctx.now, from, piece_id(number)),
-            PartResult::Piece(bytes) => self.on_piece(ctx, from, number, bytes),
+            PartResult::Incomplete => self.last_progress = now,
+            PartResult::Gap => self.crowd.on_useless(now, from, piece_id(number)),
+            PartResult::Piece(bytes) => self.on_piece(now, from, number, bytes),
         }
     }
 
-    fn on_piece(&mut self, ctx: &mut SpreadCtx, from: NodeId, number: usize, bytes: Vec<u8>) {
+    fn on_piece(&mut self, now: Time, from: NodeId, number: usize, bytes: Vec<u8>) {
         let piece = self.pieces[number];
         let is_forged = Digest::of(&bytes) != piece.digest;
         if is_forged {
-            ctx.outputs
-                .push_back(Output::Penalise(from, Offence::Forged));
+            self.outputs.push_back(TransferOutput::Forged(from, number));
         }
 
         // A wrong size is the manifest's fault, but would exceed the room on disk.
-        if is_forged || (number != 0 && bytes.len() != piece.bytes) {
-            self.close_link(ctx.now, from);
+        if is_forged || (piece.bytes != 0 && bytes.len() != piece.bytes) {
+            self.on_disconnected(now, from);
             if self.liars.len() < PEERS_MAX {
                 self.liars.insert(from);
             }
         } else if self.crowd.lacks(piece_id(number)) && !self.unwritten.contains_key(&number) {
-            let arrived = ctx.now;
             self.unwritten
-                .insert(number, UnwrittenPiece { from, arrived });
-            ctx.emit(Event::Write(self.piece_ref(number), bytes.into()));
+                .insert(number, UnwrittenPiece { from, arrived: now });
+            self.outputs
+                .push_back(TransferOutput::Write(number, bytes.into()));
         }
     }
 
@@ -367,11 +397,11 @@ impl PieceTransfer {
     }
 
     /// Takes the crowd's requests, and sends those for which there is room.
-    fn drain(&mut self, ctx: &mut SpreadCtx) {
+    fn drain(&mut self, now: Time) {
         // The roster settles the connections, and holders ask for announcements.
         while let Some(output) = self.crowd.poll_output() {
             if let opus_crowd::Output::Message(peer) = output
-                && let Some(message) = self.crowd.poll_message(ctx.now, peer)
+                && let Some(message) = self.crowd.poll_message(now, peer)
                 && let Some(link) = self.links.get_mut(&peer)
             {
                 for number in message.notes.into_iter().flat_map(|note| note.requests) {
@@ -382,37 +412,29 @@ impl PieceTransfer {
 
         if cost(&self.pieces, self.unwritten.keys()) < UNWRITTEN_BYTES_MAX {
             for peer in self.links.keys().copied().collect::<Vec<_>>() {
-                self.send_requests(ctx, peer);
+                self.send_requests(now, peer);
             }
         }
     }
 
-    fn send_requests(&mut self, ctx: &mut SpreadCtx, peer: NodeId) {
+    fn send_requests(&mut self, now: Time, peer: NodeId) {
         let link = self.links.get_mut(&peer).expect("the caller has listed it");
         while !link.unsent.is_empty()
-            && cost(&self.pieces, link.sent.keys()) < WINDOW_BYTES_MAX
+            && cost(&self.pieces, link.sent.keys()) < self.window_bytes
             && let Some(number) = link.unsent.pop_front()
         {
             let is_on_its_way =
                 link.sent.contains_key(&number) || self.unwritten.contains_key(&number);
             if self.crowd.lacks(piece_id(number)) && !is_on_its_way {
-                link.on_sent(ctx.now, number);
-                let get = Subject::Transfer(self.manifest, TransferStep::Get(number));
-                ctx.send(peer, self.app, get);
+                link.on_sent(now, number);
+                let get = TransferStep::Get(number, self.is_alone);
+                self.outputs.push_back(TransferOutput::Send(peer, get));
             }
         }
     }
 
-    const fn piece_ref(&self, number: usize) -> PieceRef {
-        PieceRef {
-            app: self.app,
-            manifest: self.manifest,
-            number,
-        }
-    }
-
-    fn send(&self, ctx: &mut SpreadCtx, to: NodeId, step: TransferStep) {
-        ctx.send(to, self.app, Subject::Transfer(self.manifest, step));
+    fn send(&mut self, to: NodeId, step: TransferStep) {
+        self.outputs.push_back(TransferOutput::Send(to, step));
     }
 }
 

@@ -32,14 +32,18 @@ pub(crate) enum Subject {
     Lines(u64, u64, Vec<String>),
 }
 
-/// Pieces have numbers: the index, then its pages, then the other pieces by digest.
+/// A step in the transfer of pieces, which have numbers. Those of a hosted release are the index,
+/// then its pages, then the other pieces by digest.
+///
+/// A holder is *alone* if it has no supplier besides the origin, which then withholds nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum TransferStep {
-    /// Requests `Offers`.
-    Ask,
+pub enum TransferStep {
+    /// Requests `Offers`, and states whether the sender is alone.
+    Ask(bool),
     /// One bit for each piece, set if the sender offers it now.
     Offers(Bytes),
-    Get(usize),
+    /// Requests a piece, and states whether the sender is alone.
+    Get(usize, bool),
     /// A part of a piece, with its offset. A part below [`PART_BYTES`] is the last one.
     Part(usize, usize, Bytes),
     /// Refuses a `Get`.
@@ -224,14 +228,14 @@ mod tests {
                 Subject::Report(plain.into()),
                 Subject::Roster(true, roster),
                 Subject::Roster(false, HolderRoster::default()),
-                Subject::Transfer(Digest([4; 32]), TransferStep::Ask),
+                Subject::Transfer(Digest([4; 32]), TransferStep::Ask(false)),
                 Subject::Logs(1),
                 Subject::Lines(1, 2, vec!["line".to_owned()]),
             ])
             .variants(&[
-                TransferStep::Ask,
+                TransferStep::Ask(false),
                 TransferStep::Offers(vec![0b101].into()),
-                TransferStep::Get(1),
+                TransferStep::Get(1, true),
                 TransferStep::Part(1, PART_BYTES, "part".into()),
                 TransferStep::Lacks(1),
             ])

@@ -70,6 +70,7 @@ mod shares;
 mod slow_clients;
 mod state;
 mod status;
+mod transfers;
 mod trees;
 mod usage;
 mod visitors;
@@ -95,7 +96,9 @@ impl NodeService {
         if let Some(settings) = &process.settings {
             opus_transport::task::spawn(prices::follow(handle.clone(), settings.watch()));
         }
+        let tunnels = Tunnels::new(handle.clone(), process.permits.clone());
         if let Some(state) = process.state.clone() {
+            tunnels.open_transfers(&state);
             let settings = process.settings.as_ref().map(Settings::watch);
             opus_runtime::spool::start(handle.data(), state.clone(), settings);
             opus_runtime::content_store::start(
@@ -107,7 +110,7 @@ impl NodeService {
         }
         Self(Arc::new(ServiceState {
             ctx: Arc::new(ServiceCtx {
-                tunnels: Tunnels::new(handle.clone(), process.permits.clone()),
+                tunnels,
                 direct: Arc::new(Direct::start(handle.clone())),
                 surveys: Surveys::start(handle.clone()),
                 stores: process.state.clone().map(|state| {
@@ -211,6 +214,7 @@ impl Service for NodeService {
             .attachments
             .remove_all_of(&self.0.ctx.handle, conn.id);
         let conn = conn.id;
+        self.0.ctx.tunnels.release_run(conn);
         self.0.ctx.handle.order(move |core| core.end_program(conn));
     }
 
@@ -335,6 +339,13 @@ async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
         Request::GatewayInvite(params, reply) => reply.end(visitors::invite(ctx, params).await),
         Request::GatewayVisitors(params, reply) => reply.end(visitors::list(ctx, params).await),
         Request::GatewayRevoke(params, reply) => reply.end(visitors::revoke(ctx, params).await),
+        Request::TransferBegin(params, reply) => {
+            reply.ok(&transfers::begin(ctx, conn, params).await);
+        }
+        Request::TransferEnd(params, reply) => reply.ok(&transfers::end(ctx, params).await),
+        Request::TransferOpen(params, reply) => transfers::open(ctx, params, reply).await,
+        Request::TransferAccept(params, reply) => transfers::accept(ctx, params, reply).await,
+        Request::TransferConfirm(params, reply) => reply.ok(&transfers::confirm(ctx, params).await),
         Request::FramesSend(..)
         | Request::BeginFile(..)
         | Request::FramesFlush(..)

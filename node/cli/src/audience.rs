@@ -104,6 +104,13 @@ impl Population {
         Ok(audience)
     }
 
+    /// The name of a machine in a closed network.
+    pub(crate) fn name_of(&self, node: opus_core::NodeId) -> Option<&str> {
+        let peer = PeerName(node).to_string();
+        let machine = self.machines.iter().find(|machine| machine.peer == peer);
+        machine?.name.as_deref()
+    }
+
     /// Returns whether the two admit the same machines in this network.
     pub(crate) fn is_same(&self, one: &Audience, other: &Audience) -> bool {
         one.resolved(self.view.is_closed) == other.resolved(self.view.is_closed)

@@ -116,6 +116,10 @@ pub(super) enum Command {
     Gateway(GatewayArgs),
     /// List or stop the shares and forwards that the node keeps
     Shares(SharesArgs),
+    /// Send files and folders to machines or groups, and wait until all have them
+    Send(super::send::SendArgs),
+    /// Receive the files and folders that another machine sends
+    Receive(super::receive::ReceiveArgs),
     /// Carry a UDP or TCP stream, such as RTP, MPEG-TS or SRT
     Bridge(BridgeArgs),
     /// Send a file or standard input to an application

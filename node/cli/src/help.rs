@@ -36,7 +36,7 @@ const GROUPS: &[Group] = &[
     },
     Group {
         heading: "Send streams and files",
-        commands: &["bridge", "publish", "subscribe"],
+        commands: &["send", "receive", "bridge", "publish", "subscribe"],
     },
     Group {
         heading: "Manage applications and keys",

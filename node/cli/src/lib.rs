@@ -51,9 +51,11 @@ mod places;
 mod prices;
 mod progress;
 mod publish;
+mod receive;
 mod resolve;
 mod run;
 mod secret_output;
+mod send;
 mod service;
 mod session;
 mod share;
@@ -68,6 +70,7 @@ mod status;
 mod subscribe;
 mod sys;
 mod ticket;
+mod transfer;
 mod tree;
 mod tune;
 mod usage;
@@ -216,6 +219,8 @@ fn dispatch(cli: &Cli, output: &mut Output) -> Result<Exit, Failure> {
         Command::Forward(args) if args.keep => blocking(shares::keep_forward(global, args, output)),
         Command::Share(args) => share::share(global, args),
         Command::Forward(args) => forward::forward(global, args),
+        Command::Send(args) => blocking(send::send(global, args, output)),
+        Command::Receive(args) => receive::receive(global, args, output),
         Command::Bridge(args) => bridge::bridge(global, args),
         Command::Publish(args) => blocking(publish::publish(global, args, output)),
         Command::Subscribe(args) => subscribe::subscribe(global, args, output),

@@ -19,10 +19,10 @@ use super::output::{clear_status, note, show_status};
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Time until the first line on a terminal.
-const TERMINAL_DELAY: Duration = Duration::from_secs(1);
+pub(super) const TERMINAL_DELAY: Duration = Duration::from_secs(1);
 
 /// Time until the first plain line, and between two of them. The rate covers the same time.
-const PLAIN_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const PLAIN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Time for the node to report its files. A node that restarts takes longer.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -58,6 +58,12 @@ impl SessionArgs {
         Duration::from_secs(self.patience.unwrap_or(PATIENCE_S))
     }
 
+    /// The time for which the other end of a transfer may be silent. Its heartbeats may wait for a
+    /// second behind data, so less would fail on a working line.
+    pub(super) fn silence(&self) -> Duration {
+        self.duration().max(Duration::from_secs(3))
+    }
+
     /// Connects to the node, and waits for its start if `--patience` is given. `later`: the
     /// patience of the client.
     pub(super) async fn connect(

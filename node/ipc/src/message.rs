@@ -30,6 +30,7 @@ pub mod route;
 pub mod shares;
 pub mod state;
 pub mod survey;
+pub mod transfers;
 pub mod url;
 pub mod usage;
 

@@ -16,6 +16,7 @@ pub const FEATURES: &[&str] = &[
     "last", "flush", "resume", "seq", "members", "to", "more", "keep", "standby", "ports", "names",
     "tunnel", "permit", "routes", "gaps", "forward", "shares", "private", "network", "content",
     "survey", "relay", "refresh", "crowd", "state", "machines", "audiences", "logins",
+    "transfers",
 ];
 
 /// The normative schema, which `ipc.schema` returns.
@@ -147,6 +148,15 @@ macro_rules! for_each_method {
             GatewayVisitors, "gateway.visitors", Admin, none, call,
                 gateways::GatewayVisitors => Vec<gateways::VisitorLine>;
             GatewayRevoke, "gateway.revoke", Admin, none, call, gateways::GatewayRevoke => Empty;
+            TransferBegin, "transfer.begin", App, none, call,
+                transfers::TransferBegin => transfers::TransferRun;
+            TransferEnd, "transfer.end", App, none, call, transfers::TransferRun => Empty;
+            TransferOpen, "transfer.open", App, none, tunnel,
+                transfers::TransferOpen => TunnelOpened;
+            TransferAccept, "transfer.accept", App, none, tunnel,
+                transfers::TransferAccept => TunnelOpened;
+            TransferConfirm, "transfer.confirm", App, none, call,
+                transfers::TransferConfirm => Empty;
         }
     };
 }

@@ -11,7 +11,8 @@
 //! # Security
 //!
 //! Tunnels reach only the ports that a replica has registered. For programs that the node started,
-//! they reach only the ports that the node opened for them.
+//! they reach only the ports that the node opened for them. The links of `transfers.rs` reach only
+//! a program that asks for them.
 //!
 //! Every client passes `program::reach`, which gets the site manager's verdict on the client's node
 //! before it connects to a private service.
@@ -41,8 +42,10 @@ mod reply_socket;
 mod serve;
 mod sessions;
 mod socket;
+mod stored;
 mod stream;
 mod substream;
+mod transfers;
 mod unordered;
 mod verify;
 
@@ -90,6 +93,7 @@ pub use self::{
     serve::serve,
     socket::{accept, listen, prepare},
     stream::{ClientObserver, EndStream},
+    transfers::{LinkChoice, WaitingLink},
     verify::verify,
 };
 pub use crate::sys::listeners::{Listeners, check_unix_listener};
@@ -122,6 +126,7 @@ struct TunnelState {
     gateways: watch::Sender<Vec<GateState>>,
     entries: EntryFile,
     logins: LoginCache,
+    transfers: transfers::TransferDesk,
 }
 
 /// The client of a connection, as far as its replica's node knows it.

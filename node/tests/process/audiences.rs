@@ -16,21 +16,21 @@ use super::{
 };
 
 /// A node with its own keys, whose commands have no default audience.
-struct Machine {
-    home: Bench,
+pub(crate) struct Machine {
+    pub(crate) home: Bench,
     node: Node,
 }
 
 impl Machine {
     /// Creates the network. The machine is named `server`.
-    async fn first() -> Self {
+    pub(crate) async fn first() -> Self {
         let home = Bench::new();
         let node = start(&home, "create --label server", TCP).await;
         Self { home, node }
     }
 
     /// Invites a machine with the `flags` of `invite`, and waits until it knows its name.
-    async fn admit(&self, flags: &str) -> Self {
+    pub(crate) async fn admit(&self, flags: &str) -> Self {
         let home = Bench::new();
         let node = start(&home, &invite(&self.home, flags).await.0, TCP).await;
         becomes(&node, "member").await;
@@ -64,7 +64,7 @@ impl Machine {
         ends(line, command.output()).await.unwrap()
     }
 
-    async fn text(&self, line: &str) -> String {
+    pub(crate) async fn text(&self, line: &str) -> String {
         let output = self.run(line).await;
         assert_eq!(code(&output), 0, "{line}: {}", errors(&output));
         printed(&output)

@@ -52,6 +52,7 @@ mod state;
 mod stores;
 mod streams;
 mod system;
+mod transfers;
 mod tutorial;
 mod usage;
 mod wasm;

@@ -85,6 +85,18 @@ fn homes_exchange_keys_and_sealed_files_through_a_helper() {
 
 #[test]
 #[ignore = "needs routers; only waits"]
+fn folder_reaches_a_home_through_a_circuit() {
+    passes_beside_others("send-relayed");
+}
+
+#[test]
+#[ignore = "needs routers; only waits"]
+fn transfers_succeed_only_with_the_right_bytes() {
+    passes_beside_others("send-faults");
+}
+
+#[test]
+#[ignore = "needs routers; only waits"]
 fn status_reports_whether_strangers_can_dial() {
     passes_beside_others("reach");
 }

@@ -232,6 +232,11 @@ impl Bed {
     /// Starts a node and waits until it answers.
     pub async fn start(&mut self, host: &str, start: Start) -> anyhow::Result<()> {
         self.spawn(host, start)?;
+        self.answers(host).await
+    }
+
+    /// Waits until a node that has been started answers.
+    pub(crate) async fn answers(&mut self, host: &str) -> anyhow::Result<()> {
         let begun = Instant::now();
         while self.status(host).await.is_none() {
             let node = self.node(host)?;

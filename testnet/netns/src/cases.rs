@@ -29,6 +29,7 @@ pub(crate) mod soak;
 mod ssh;
 mod state;
 mod town;
+pub(crate) mod transfers;
 
 /// One megabyte.
 const MB: usize = 1_000_000;
@@ -93,6 +94,17 @@ cases! {
         "a home that silently loses large packets receives 5 MB from another home";
     "broken-ipv6", 120, frames::broken_ipv6,
         "a home whose IPv6 does not work receives 5 MB from another home";
+
+    "send-relayed", 30, transfers::relayed,
+        "`send` brings a folder from one home to another, although they cannot meet";
+    "send-town", 40, transfers::town,
+        "20 MB reach 13 homes at 1 % loss, for 1.5 uploads at 10 Mbit/s; then 1 MB reaches 20";
+    "send-faults", 90, transfers::faults::drawn,
+        "under drawn faults, `send` and `receive` end, and exit with 0 only for the right bytes";
+    "send-speed", 1, transfers::speed::compare,
+        "`send` keeps up with scp and rsync, and an update costs little more than the change";
+    "send-large", 1, transfers::speed::large,
+        "20 GB, and 200,000 files, take linear time and 150 MiB at each end";
 
     "gateway", 5, services::gateway,
         "clients at any gateway reach a replica at home";

@@ -16,7 +16,7 @@ use opus_harness::scaled;
 use crate::{
     Bed, CASES, Case,
     bed::save_logs,
-    cases::{conference, soak},
+    cases::{conference, soak, transfers},
     sandbox,
 };
 
@@ -28,8 +28,7 @@ const SOAK: &str = "soak";
 const CONFERENCE: &str = "conference";
 
 /// The cases that run only by name, because they need a release build.
-const TOWN_CPU: &str = "town-cpu";
-const STATE_ETCD: &str = "state-etcd";
+const MEASUREMENTS: [&str; 4] = ["town-cpu", "state-etcd", "send-speed", "send-large"];
 
 /// Link to the program that is tested.
 pub(crate) const NODE: &str = "/run/opus-node";
@@ -47,7 +46,7 @@ pub(crate) struct Missing {
 /// Choice of cases, and how to run them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// Names of cases; all but `soak`, `conference`, `town-cpu` and `state-etcd` if empty.
+    /// Names of cases; if empty, all but the long ones and those that need a release build.
     pub cases: Vec<String>,
     /// The program to test, which is called under the name `opus-node`.
     pub node: PathBuf,
@@ -96,8 +95,9 @@ pub fn run(options: &Options, inside: impl Fn(&Case) -> Vec<OsString>) -> anyhow
 
 fn chosen(names: &[String]) -> anyhow::Result<Vec<&'static Case>> {
     if names.is_empty() {
-        let is_default =
-            |case: &&Case| ![SOAK, CONFERENCE, TOWN_CPU, STATE_ETCD].contains(&case.name);
+        let is_default = |case: &&Case| {
+            ![SOAK, CONFERENCE].contains(&case.name) && !MEASUREMENTS.contains(&case.name)
+        };
         return Ok(CASES.iter().filter(is_default).collect());
     }
     let find = |name: &String| {
@@ -129,6 +129,8 @@ pub async fn run_inside(options: &Options) -> anyhow::Result<ExitCode> {
         hang += soak::duration()?;
     } else if case.name == CONFERENCE {
         hang += conference::duration()?;
+    } else if case.name == "send-faults" {
+        hang += transfers::faults::duration()?;
     }
     let result = tokio::time::timeout(hang, (case.run)(&mut bed, case.limit)).await;
     let result = result.unwrap_or_else(|_| Err(anyhow::anyhow!("the case hangs")));

@@ -12,6 +12,9 @@ use crate::Bed;
 
 /// Clock ticks per second in `/proc`: 100 on all of Linux's common platforms.
 const TICKS_PER_S: u64 = 100;
+/// The fields of `/proc/ID/stat` with user time. That of the system follows each.
+const OWN_TIME: usize = 14;
+const CHILDREN_TIME: usize = 16;
 
 /// The niceness that gives a thread about a thirtieth of the usual weight.
 const YIELDING: i32 = 15;
@@ -51,11 +54,12 @@ impl Bed {
             let path = format!("/proc/{id}/{file}");
             fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))
         };
-        let ticks = ticks_of(&read("stat")?).context("unknown format of /proc/ID/stat")?;
+        let processor =
+            time_in(&read("stat")?, OWN_TIME).context("unknown format of /proc/ID/stat")?;
         let interfaces = read("net/dev")?;
         let [received, sent] = [0, 8].map(|column| bytes_of(&interfaces, column));
         Ok(Usage {
-            processor: Duration::from_millis(ticks * 1_000 / TICKS_PER_S),
+            processor,
             bytes: received + sent,
             sent,
         })
@@ -94,13 +98,19 @@ pub(crate) fn memory_kib(process_id: u32) -> anyhow::Result<u64> {
     Ok(words.nth(1).context("the process has no memory")?.parse()?)
 }
 
-/// User and system time: fields 14 and 15. The second field, a name in brackets, may have spaces.
-fn ticks_of(stat: &str) -> Option<u64> {
+/// The time on the processor of all children that a process has waited for.
+pub(crate) fn children_time(process_id: u32) -> anyhow::Result<Duration> {
+    let stat = fs::read_to_string(format!("/proc/{process_id}/stat"))?;
+    time_in(&stat, CHILDREN_TIME).context("unknown format of /proc/ID/stat")
+}
+
+/// User and system time from this `field` on. The second field, a name, may have spaces.
+fn time_in(stat: &str, field: usize) -> Option<Duration> {
     let (_, fields) = stat.rsplit_once(')')?;
-    let mut times = fields.split_whitespace().skip(11);
+    let mut times = fields.split_whitespace().skip(field - 3);
     let user: u64 = times.next()?.parse().ok()?;
     let system: u64 = times.next()?.parse().ok()?;
-    Some(user + system)
+    Some(Duration::from_millis((user + system) * 1_000 / TICKS_PER_S))
 }
 
 /// Bytes of all interfaces but loopback: received ones in column 0, sent ones in column 8.
@@ -120,7 +130,7 @@ mod tests {
     #[test]
     fn reads_the_kernels_tables() {
         let stat = "7 (opus node) S 1 7 7 0 -1 4194560 90 0 0 0 250 50 0 0 20 0 4 0 100 1 2";
-        assert_eq!(ticks_of(stat), Some(300));
+        assert_eq!(time_in(stat, OWN_TIME), Some(Duration::from_secs(3)));
         let table = "Inter-|   Receive  |  Transmit\n face |bytes packets\n\
             lo: 5 1 0 0 0 0 0 0 5 1 0 0 0 0 0 0\n  eth0: 700 9 0 0 0 0 0 0 30 2 0 0 0 0 0 0\n";
         assert_eq!([0, 8].map(|column| bytes_of(table, column)), [700, 30]);

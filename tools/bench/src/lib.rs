@@ -34,7 +34,7 @@ pub mod drive;
 pub mod figures;
 pub mod gossip;
 #[cfg(target_os = "linux")]
-pub mod lossy;
+pub mod lines;
 pub mod relay;
 pub mod report;
 mod server;

@@ -4,6 +4,8 @@ use std::{io::Write, path::PathBuf, process::ExitCode};
 
 use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand, ValueEnum, error::ErrorKind};
+#[cfg(target_os = "linux")]
+use opus_bench::lines;
 use opus_bench::{
     dicast::Dicast,
     drive::{self, Plan, PublishPolicy},
@@ -55,7 +57,10 @@ enum Task {
     Tunnel(TunnelOptions),
     /// Compare with SRT and TCP on lossy lines; exits with 1 if an aim is missed
     #[cfg(target_os = "linux")]
-    Lossy(opus_bench::lossy::LossyOptions),
+    Lossy(lines::LineOptions),
+    /// Compare `send` with scp and rsync; exits with 1 if a limit is missed. Needs 21 GB in TMPDIR
+    #[cfg(target_os = "linux")]
+    Files(lines::LineOptions),
     /// Run a zenoh router for `relay`
     #[cfg(feature = "zenoh")]
     #[command(hide = true)]
@@ -107,7 +112,12 @@ fn main() -> ExitCode {
         Some(Task::Relay(options)) => relay::run(options),
         Some(Task::Tunnel(options)) => tunnel::run(options),
         #[cfg(target_os = "linux")]
-        Some(Task::Lossy(options)) => match opus_bench::lossy::run(options) {
+        Some(Task::Lossy(options)) => match lines::run(lines::LOSSY, options) {
+            Ok(code) => return code,
+            Err(error) => Err(error),
+        },
+        #[cfg(target_os = "linux")]
+        Some(Task::Files(options)) => match lines::run(lines::FILES, options) {
             Ok(code) => return code,
             Err(error) => Err(error),
         },

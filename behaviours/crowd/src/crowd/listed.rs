@@ -12,23 +12,24 @@ use crate::{flow::CrowdFlow, partner::Partner, set::PieceSet};
 
 /// The source withholds a piece for this time, in which its receiver gets and offers it.
 const WITHHELD: Duration = Duration::from_secs(5);
-/// A partner whose answers take longer spares the source nothing.
-const LATENCY_MAX: Duration = Duration::from_secs(8);
+/// Partners spare the source nothing if it is this many times faster than all of them together.
+/// Windows stand for rates, and the largest one for 80 Mbit/s, so 10 Mbit/s always suffice.
+const LEAD_MAX: usize = 8;
 
-/// Decides whether node `me` sends piece `number` of `flow` to a member that requests it.
-pub(super) fn grant(now: Time, me: NodeId, flow: &mut CrowdFlow, number: u64) -> bool {
-    let withheld_until = flow.withheld.get(&number);
-    let is_granted = flow.can_serve(number) && withheld_until.is_none_or(|&until| until <= now);
+/// Decides whether the source sends piece `number` of `flow` to a member with other suppliers.
+pub(super) fn grant(now: Time, to: NodeId, flow: &mut CrowdFlow, number: u64) -> bool {
+    let withheld = flow.withheld.get(&number);
+    let is_granted = flow.can_serve(number) && withheld.is_none_or(|&(_, until)| until <= now);
 
-    if is_granted && flow.source == me {
-        flow.withheld.insert(number, now + WITHHELD);
+    if is_granted {
+        flow.withheld.insert(number, (to, now + WITHHELD));
     }
     is_granted
 }
 
 /// The pieces of `flow` that are held and not withheld.
 pub(super) fn grantable(now: Time, flow: &mut CrowdFlow) -> PieceSet {
-    flow.withheld.retain(|_, until| now < *until);
+    flow.withheld.retain(|_, (_, until)| now < *until);
 
     let mut offers = flow.held.clone();
     for &number in flow.withheld.keys() {
@@ -51,11 +52,13 @@ pub(super) fn spared_offers<'a>(
 
     let dependable = partners.iter().filter(|&(&other, partner)| {
         let supply = &partner.supply;
-        other != peer
-            && supply.is_reliable()
-            && !supply.is_refusing()
-            && supply.latency < LATENCY_MAX
+        other != peer && supply.is_reliable() && !supply.is_refusing()
     });
+    let windows = dependable.clone().map(|(_, other)| other.supply.window());
+    if LEAD_MAX * windows.sum::<usize>() < partners[&peer].supply.window() {
+        return Vec::new();
+    }
+
     dependable
         .filter_map(|(_, partner)| Some(&partner.announcement(tag)?.offers))
         .collect()

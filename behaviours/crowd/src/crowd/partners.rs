@@ -97,6 +97,9 @@ impl Crowd {
 
     /// Reports that the link to `peer` has closed, with all that was on its way.
     pub fn on_disconnected(&mut self, now: Time, peer: NodeId) {
+        for flow in self.flows.values_mut() {
+            flow.withheld.retain(|_, (receiver, _)| *receiver != peer);
+        }
         self.remove_partner(now, peer);
     }
 

@@ -91,15 +91,24 @@ impl Crowd {
     }
 
     /// Decides on any member's request for a piece of a listed flow. Returns whether to send it.
-    pub fn grant(&mut self, now: Time, piece: PieceId) -> bool {
-        let flow = self.flows.get_mut(&piece.flow);
-        flow.is_some_and(|flow| listed::grant(now, self.me, flow, piece.number))
+    /// `is_alone`: the member has no other supplier.
+    pub fn grant(&mut self, now: Time, to: NodeId, is_alone: bool, piece: PieceId) -> bool {
+        let Some(flow) = self.flows.get_mut(&piece.flow) else {
+            return false;
+        };
+        if is_alone || flow.source != self.me {
+            return flow.can_serve(piece.number);
+        }
+        listed::grant(now, to, flow, piece.number)
     }
 
     /// The pieces of a listed `flow` that [`Crowd::grant`] would grant.
-    pub fn grantable(&mut self, now: Time, flow: u64) -> PieceSet {
-        let flow = self.flows.get_mut(&flow);
-        flow.map_or_else(PieceSet::default, |flow| listed::grantable(now, flow))
+    pub fn grantable(&mut self, now: Time, flow: u64, is_alone: bool) -> PieceSet {
+        match self.flows.get_mut(&flow) {
+            Some(flow) if is_alone => flow.held.clone(),
+            Some(flow) => listed::grantable(now, flow),
+            None => PieceSet::default(),
+        }
     }
 
     /// The pieces that wait for the link to `peer`, in order.

@@ -20,7 +20,7 @@ pub(super) struct HolderLink {
     /// Requests of the crowd that wait for room on the wire or on the disk.
     pub(super) unsent: VecDeque<usize>,
     /// The received bytes of each sent request. The wire cannot cancel one, so it may outlive the
-    /// crowd's. Bounded by [`super::WINDOW_BYTES_MAX`].
+    /// crowd's. Bounded by the transfer's window.
     pub(super) sent: BTreeMap<usize, Vec<u8>>,
     pub(super) next_ask: Time,
     /// When it last carried a part or had nothing to carry.
@@ -66,6 +66,9 @@ impl HolderLink {
         }
 
         self.last_part = now;
+        if offset == PART_BYTES {
+            bytes.reserve_exact(PIECE_BYTES - PART_BYTES);
+        }
         bytes.extend_from_slice(part);
         if part.len() == PART_BYTES && bytes.len() <= PIECE_BYTES {
             self.sent.insert(number, bytes);

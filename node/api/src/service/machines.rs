@@ -352,7 +352,7 @@ fn not_found(text: &str, is_host_name: bool, is_closed: bool) -> Fault {
     ))
 }
 
-fn parse_peer(text: &str) -> Result<NodeId, Fault> {
+pub(super) fn parse_peer(text: &str) -> Result<NodeId, Fault> {
     let name = text.parse::<PeerName>();
     name.map(|name| name.0)
         .map_err(|why| Fault::new(Code::BadRequest, format!("a peer {why}")))

@@ -76,7 +76,7 @@ pub(super) async fn ping(ctx: &ServiceCtx, role: Role, params: NodePing) -> Resu
 }
 
 /// Returns the cause and the remedy.
-fn explain_silence(core: &mut Core, node: NodeId) -> (String, String) {
+pub(super) fn explain_silence(core: &mut Core, node: NodeId) -> (String, String) {
     let peer = PeerName(node).to_string();
     if let Some((_, other)) = core.other_wires().find(|(other, _)| *other == node) {
         return other.explain(&peer);
@@ -91,7 +91,7 @@ fn explain_silence(core: &mut Core, node: NodeId) -> (String, String) {
     (cause, format!("check that the node runs; {fix}"))
 }
 
-fn is_expelled(handle: &Handle, node: NodeId) -> bool {
+pub(super) fn is_expelled(handle: &Handle, node: NodeId) -> bool {
     handle
         .gatekeeper()
         .is_some_and(|it| it.read().expelled().contains(&node))

@@ -16,7 +16,7 @@ pub(super) use self::{
     forward::forward,
     list::list,
     replica::{report, serve},
-    tunnel::{open_tunnel, permit},
+    tunnel::{admit, open_tunnel, permit},
 };
 use super::{
     ctx::ServiceCtx,

@@ -18,6 +18,7 @@ use crate::{
         refresh::{AppRefresh, Refreshed},
         relay::RelayStatus,
         survey::{NodePing, OverlayTree, Pinged},
+        transfers::{TransferAccept, TransferOpen},
     },
     method::Method,
     tunnel::{Transport, Tunnel},
@@ -240,6 +241,21 @@ impl Client {
         };
         let Empty {} = self.call(&params).await?;
         Ok(())
+    }
+
+    /// Opens the link of a transfer to another node.
+    pub async fn open_transfer(&self, params: &TransferOpen) -> Result<Tunnel, CallError> {
+        let opened = self.take_over(Method::TransferOpen, Raw::of(params));
+        Ok(opened.await?.1)
+    }
+
+    /// Waits for the link of a transfer. Returns it with the peer id of the other node.
+    pub async fn accept_transfer(
+        &self,
+        params: &TransferAccept,
+    ) -> Result<(String, Tunnel), CallError> {
+        let (opened, link) = (self.take_over(Method::TransferAccept, Raw::of(params))).await?;
+        Ok((opened.node, link))
     }
 
     /// Calls a method that takes over its connection, on a new one.

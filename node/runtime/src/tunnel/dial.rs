@@ -6,7 +6,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use opus_core::NodeId;
+use opus_core::{Contact, NodeId};
 use opus_site::routes::{Replica, Target, Unreached};
 use opus_transport::traffic::{Payload, SendReason};
 use opus_tunnel::{Budget, Via};
@@ -29,7 +29,7 @@ pub(super) struct Outbound(Mutex<BTreeMap<NodeId, OutboundTunnel>>);
 /// The tunnel to one node. Its task holds the sender of `path` until the tunnel has ended.
 #[derive(Clone, Debug)]
 pub(super) struct OutboundTunnel {
-    muxer: Muxer,
+    pub(super) muxer: Muxer,
     pub(super) path: watch::Receiver<Via>,
 }
 
@@ -67,12 +67,8 @@ impl OutboundTunnel {
         target: Target,
         client: Option<SocketAddr>,
     ) -> Result<Box<dyn End>, Unreached> {
-        if *self.path.borrow() == Via::Waiting {
-            let to = replica.contact.clone();
-            handle.order(move |core| core.paths().introduce(&to, target.service));
-            let found = self.path.wait_for(|via| *via != Via::Waiting).await;
-            found.map_err(|_| Unreached::Unavailable)?;
-        }
+        let has_path = |via| via != Via::Waiting;
+        (self.find_path(handle, &replica.contact, target, has_path)).await?;
 
         let payload = Payload::own(
             target.service,
@@ -81,5 +77,22 @@ impl OutboundTunnel {
         );
         let channel = self.muxer.open(target, client).await?;
         Ok(Box::new(channel.counted(handle.traffic(), payload)))
+    }
+
+    /// Waits for a path that `is_good`. Errors: the tunnel has ended without one.
+    pub(super) async fn find_path(
+        &mut self,
+        handle: &Handle,
+        to: &Contact,
+        target: Target,
+        is_good: impl Fn(Via) -> bool,
+    ) -> Result<(), Unreached> {
+        if !is_good(*self.path.borrow()) {
+            let to = to.clone();
+            handle.order(move |core| core.paths().introduce(&to, target.service));
+            let found = self.path.wait_for(|&via| is_good(via)).await;
+            found.map_err(|_| Unreached::Unavailable)?;
+        }
+        Ok(())
     }
 }

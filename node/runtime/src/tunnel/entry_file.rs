@@ -2,42 +2,17 @@
 
 use std::{
     collections::BTreeMap,
-    io,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, atomic::AtomicU64},
+    sync::{Mutex, OnceLock, atomic::AtomicU64},
 };
 
-use opus_config::state::{FileKind, StateDir, StateError};
-use opus_core::{Limits, OverlayId, codec};
+use opus_config::state::FileKind;
+use opus_core::OverlayId;
 use opus_member::{LoginBook, LoginRecord};
-use opus_transport::task::lock;
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
 
-use crate::admission::load;
+use super::stored::{Stored, StoredFile};
 
-/// Far more than the entries that fit into the settings.
-const LIMITS: Limits = Limits {
-    bytes: 16 << 20,
-    depth: 5,
-    items: 1 << 20,
-    text_keys: true,
-};
-
-const KIND: FileKind = FileKind {
-    name: "gateways",
-    tag: *b"GATE",
-    version: 1,
-    bytes_max: LIMITS.bytes,
-};
-
-#[derive(Debug, Default)]
-pub(super) struct EntryFile {
-    /// Unset in a node without a data directory.
-    dir: OnceLock<StateDir>,
-    content: Mutex<StoredEntries>,
-    /// Orders the writes.
-    writing: Arc<tokio::sync::Mutex<()>>,
-}
+pub(super) type EntryFile = StoredFile<StoredEntries>;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct StoredEntries {
@@ -59,35 +34,12 @@ pub(super) struct LoginCache {
     pub(super) writes: AtomicU64,
 }
 
-impl EntryFile {
-    /// Returns a warning if the file was corrupt. Errors: it is unreadable, or of a newer version.
-    pub(super) fn open(&self, dir: &StateDir) -> Result<Option<String>, StateError> {
-        self.dir.get_or_init(|| dir.clone());
-        load(dir, &KIND, |payload| {
-            *self.content() = codec::decode(payload, LIMITS)?;
-            Ok(())
-        })
-    }
-
-    pub(super) fn content(&self) -> MutexGuard<'_, StoredEntries> {
-        lock(&self.content)
-    }
-
-    /// Returns once all changes so far are on disk.
-    pub(super) async fn save(&self) -> io::Result<()> {
-        let Some(dir) = self.dir.get().cloned() else {
-            return Ok(());
-        };
-
-        // The thread owns the lock, because the caller may be dropped during the write.
-        let writing = Arc::clone(&self.writing).lock_owned().await;
-        let payload = codec::encode(&*self.content());
-        let write = spawn_blocking(move || {
-            let _writing = writing;
-            dir.save(&KIND, &payload)?;
-            // An older copy would undo the change if the file is lost.
-            dir.save(&KIND, &payload)
-        });
-        write.await?.map_err(io::Error::other)
-    }
+impl Stored for StoredEntries {
+    const KIND: FileKind = FileKind {
+        name: "gateways",
+        tag: *b"GATE",
+        version: 1,
+        // Far more than the entries that fit into the settings.
+        bytes_max: 16 << 20,
+    };
 }

@@ -207,6 +207,15 @@ impl Channel {
         self
     }
 
+    /// Waits until the channel is cut, without reading from it.
+    pub(super) async fn until_cut(&self) -> io::Error {
+        poll_fn(|cx| match self.poll(cx, Session::check) {
+            Ok(()) => Poll::Pending,
+            Err(cut) => Poll::Ready(error_of(cut)),
+        })
+        .await
+    }
+
     fn poll<T>(&self, cx: &Context<'_>, call: impl FnOnce(&mut Session, u32) -> T) -> T {
         self.muxer
             .with_task(cx, SessionTask::Channel(self.id), |session| {

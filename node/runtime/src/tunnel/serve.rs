@@ -20,7 +20,7 @@ use super::{
     program,
     proxy::proxy,
     sessions::{Sessions, supervise},
-    substream, unordered,
+    substream, transfers, unordered,
 };
 
 /// Timeout for the hello, which may wait behind a full line.
@@ -135,6 +135,10 @@ async fn serve_channel(
     channel: Channel,
     Opened { target, client, .. }: Opened,
 ) -> io::Result<()> {
+    if target == transfers::TARGET {
+        return tunnels.serve_link(peer, channel).await;
+    }
+
     let origin = ClientOrigin {
         node: peer,
         address: client,

@@ -7,8 +7,8 @@
 //! The codecs of `opus-runtime`, `opus-node` and `opus-live` have their targets in the module
 //! `fuzz` of those crates, whose tests replay them. This crate therefore needs no libp2p.
 //!
-//! - Codec targets ([`codec`], [`ipc`]) check that no input panics and that decoded values survive
-//!   a round trip.
+//! - Codec targets ([`codec`], [`ipc`], [`transfer`]) check that no input panics and that decoded
+//!   values survive a round trip.
 //! - Machine targets ([`crowd`], [`dicast`], [`overlay`], [`probe`], [`relay`]) interpret the bytes
 //!   as commands, connection events, peer messages and time steps (`drive.rs`). After each input
 //!   they check the contract of [`opus_core::Machine`]. Sent messages must decode, and equal inputs
@@ -32,6 +32,7 @@ pub mod ipc;
 pub mod overlay;
 pub mod probe;
 pub mod relay;
+pub mod transfer;
 
 /// Maximum input size. Longer inputs are truncated.
 pub const INPUT_MAX: usize = 4 << 10;
@@ -75,4 +76,6 @@ pub const TARGETS: &[Target] = &[
     ("site_spec", codec::site_spec),
     ("site_wire", codec::site_wire),
     ("trader_wire", codec::trader_wire),
+    ("transfer_manifest", transfer::manifest),
+    ("transfer_wire", transfer::wire),
 ];

@@ -28,6 +28,15 @@ use crate::{
 
 /// sshd requires an absolute path.
 const SSHD: &str = "/usr/sbin/sshd";
+/// The options of its clients.
+pub(super) const OPTIONS: [&str; 6] = [
+    "-Fnone",
+    "-i/run/key",
+    "-oBatchMode=yes",
+    "-oLogLevel=error",
+    "-oStrictHostKeyChecking=no",
+    "-oUserKnownHostsFile=/dev/null",
+];
 /// The users within the case's namespaces.
 const USERS: &str = "root:x:0:0::/run:/bin/sh\nguest:x:1000:1000::/run:/bin/sh\n";
 /// Nodes close a silent connection after 8 s.
@@ -55,14 +64,9 @@ async fn outages(
     lines: &[&str],
     outage: Duration,
 ) -> anyhow::Result<Duration> {
-    if !Path::new(SSHD).exists() {
-        let what = format!("{SSHD} is not installed");
-        let required = "OPUS_REQUIRE_TOOLS";
-        return Err(Missing { what, required }.into());
-    }
     let homes = ["a", "b"].map(|name| Home::new(name, nat, 1));
     bed.start_homes(&homes, |_| unlimited()).await?;
-    start_sshd(bed)?;
+    start_sshd(bed, "a1")?;
     bed.share(&SERVER_PORT.to_string()).await?;
     bed.forward("b1").await?;
     let mut shell = log_in(bed).await?;
@@ -84,14 +88,24 @@ async fn outages(
 }
 
 /// As root, sshd would switch to users that the namespace lacks, so it runs as `guest`.
-fn start_sshd(bed: &Bed) -> anyhow::Result<()> {
-    fs::write("/run/passwd", USERS)?;
-    mount("--bind /run/passwd /etc/passwd")?;
-    feed(
-        Command::new("ssh-keygen").args(["-ted25519", "-N", "", "-f/run/key"]),
-        "",
-    )?;
-    bed.program("a1", Path::new("unshare"))?
+/// Returns its process id.
+pub(super) fn start_sshd(bed: &Bed, host: &str) -> anyhow::Result<u32> {
+    if !Path::new(SSHD).exists() {
+        let what = format!("{SSHD} is not installed");
+        let required = "OPUS_REQUIRE_TOOLS";
+        return Err(Missing { what, required }.into());
+    }
+    if !Path::new("/run/key").exists() {
+        fs::write("/run/passwd", USERS)?;
+        mount("--bind /run/passwd /etc/passwd")?;
+        feed(
+            Command::new("ssh-keygen").args(["-ted25519", "-N", "", "-f/run/key"]),
+            "",
+        )?;
+    }
+
+    let sshd = bed
+        .program(host, Path::new("unshare"))?
         .args([
             "--map-user=1000",
             "--map-group=1000",
@@ -103,13 +117,14 @@ fn start_sshd(bed: &Bed) -> anyhow::Result<()> {
             "-h/run/key",
             "-oAuthorizedKeysFile=/run/key.pub",
             "-oStrictModes=no",
+            "-oSubsystem=sftp internal-sftp",
         ])
         .arg(format!("-p{SERVER_PORT}"))
         .arg("-E")
-        .arg(directory("a1").join("log"))
+        .arg(directory(host).join("log"))
         .kill_on_drop(false)
         .spawn()?;
-    Ok(())
+    sshd.id().context("sshd has ended")
 }
 
 /// Runs `cat` at the server.
@@ -120,16 +135,7 @@ async fn log_in(bed: &Bed) -> anyhow::Result<CheckedStream> {
     banner.await.context("sshd does not answer")?;
     let ssh = bed
         .program("b1", Path::new("ssh"))?
-        .args([
-            "-Fnone",
-            "-i/run/key",
-            "-oBatchMode=yes",
-            "-oLogLevel=error",
-        ])
-        .args([
-            "-oStrictHostKeyChecking=no",
-            "-oUserKnownHostsFile=/dev/null",
-        ])
+        .args(OPTIONS)
         .args([&format!("-p{FORWARD_PORT}"), "guest@127.0.0.1", "cat"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

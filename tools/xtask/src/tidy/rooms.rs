@@ -117,6 +117,7 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-store", "node/store", Kind::Plain, "apps core features ipc"),
     room("opus-apphost", "node/apphost", Kind::Plain,
         "apps content core features fetch ipc keys places web text"),
+    room("opus-transfer", "node/transfer", Kind::Plain, "apps core fetch ipc"),
     room("opus-web", "node/web", Kind::Plain, "content fetch http ipc places text"),
     room("opus-config", "node/config", Kind::Network, "apps core ipc keys overlay site swarm text"),
     room("opus-transport", "node/transport", Kind::Network,
@@ -139,7 +140,7 @@ pub(super) const ROOMS: &[Room] = &[
          model places probe runner runtime site swarm text tls transport"),
     room("opus-cli", "node/cli", Kind::Network,
         "api apps config content core daemon features fetch gateway ipc keys member model \
-         places runner runtime site swarm text tls transport"),
+         places runner runtime site swarm text tls transfer transport"),
     room("opus-node", "node", Kind::Network,
         "api apps cli config content core daemon fetch harness ipc keys market model probe relay \
          runtime samples swarm transport"),

@@ -163,7 +163,7 @@ pub(super) async fn service_of(
     Ok(service)
 }
 
-pub(super) async fn admit(
+pub(in crate::service) async fn admit(
     ctx: &ServiceCtx,
     client: Option<SocketAddr>,
 ) -> Result<ClientPermit, Fault> {

@@ -10,10 +10,10 @@ use tokio::time::{sleep, timeout};
 use crate::{Bed, Home, Line, Nat, Start, Subcommand, bed::PATIENCE, sandbox};
 
 /// The only public host.
-pub(super) const SERVER: &str = "p1";
+pub(in crate::cases) const SERVER: &str = "p1";
 
 /// Names of the homes. The router of every third one, from `c`, assigns random ports.
-pub(super) const HOMES: [&str; 20] = [
+pub(in crate::cases) const HOMES: [&str; 20] = [
     "a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l", "m", "n", "o", "s", "t", "u", "v",
     "w",
 ];
@@ -22,14 +22,14 @@ pub(super) const HOMES: [&str; 20] = [
 const START_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The hosts in the homes.
-pub(super) struct Town {
+pub(in crate::cases) struct Town {
     /// Ordered by home.
-    pub(super) members: Vec<String>,
+    pub(in crate::cases) members: Vec<String>,
 }
 
 impl Town {
     /// Adds the server and the homes, without nodes.
-    pub(super) fn build(
+    pub(in crate::cases) fn build(
         bed: &mut Bed,
         homes: &[&'static str],
         hosts_per_home: u8,
@@ -49,7 +49,7 @@ impl Town {
     }
 
     /// Runs `create`, `invite` and `join`. Does not wait for the members.
-    pub(super) async fn start(
+    pub(in crate::cases) async fn start(
         &self,
         bed: &mut Bed,
         start: impl Fn(&str) -> Start,

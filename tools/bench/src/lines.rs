@@ -1,4 +1,4 @@
-//! Compares a stream with SRT, and a download with TCP, on lossy lines in network namespaces.
+//! The comparisons that run in network namespaces.
 
 use std::{ffi::OsString, path::PathBuf, process::ExitCode};
 
@@ -6,11 +6,14 @@ use anyhow::ensure;
 use clap::Args;
 use opus_netns::Options;
 
-const CASES: [&str; 2] = ["lossy-stream", "lossy-download"];
+/// A stream beside SRT, and a download beside TCP, on lossy lines.
+pub const LOSSY: &[&str] = &["lossy-stream", "lossy-download"];
+/// `send` beside scp and rsync, and at a large scale.
+pub const FILES: &[&str] = &["send-speed", "send-large"];
 
-/// Options of `lossy`.
+/// Options of `lossy` and `files`.
 #[derive(Args, Clone, Debug)]
-pub struct LossyOptions {
+pub struct LineOptions {
     /// The opus-node to measure [default: the one next to this program]
     #[arg(long, value_name = "FILE")]
     node: Option<PathBuf>,
@@ -20,7 +23,7 @@ pub struct LossyOptions {
 }
 
 /// Prints a line for each comparison. Fails if Opus misses an aim.
-pub fn run(options: &LossyOptions) -> anyhow::Result<ExitCode> {
+pub fn run(cases: &[&str], options: &LineOptions) -> anyhow::Result<ExitCode> {
     let node = match &options.node {
         Some(node) => std::path::absolute(node)?,
         None => std::env::current_exe()?.with_file_name("opus-node"),
@@ -32,7 +35,7 @@ pub fn run(options: &LossyOptions) -> anyhow::Result<ExitCode> {
     );
 
     let mut run = Options {
-        cases: CASES.map(str::to_owned).into(),
+        cases: cases.iter().map(ToString::to_string).collect(),
         node,
         ..Options::default()
     };

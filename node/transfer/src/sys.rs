@@ -1,0 +1,87 @@
+//! Platform code: names as bytes, permissions, free space and syncing.
+
+pub(crate) use std::os::unix::fs::FileExt;
+use std::{
+    ffi::OsStr,
+    fs::{File, Metadata},
+    io,
+    os::unix::{ffi::OsStrExt, fs::MetadataExt},
+    path::Path,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use cap_fs_ext::{DirExt, SystemTimeSpec};
+use cap_std::fs::{Dir, DirBuilder, DirBuilderExt, OpenOptions, OpenOptionsExt};
+use opus_fetch::tree::{EntryStamp, MODE_BITS};
+use rustix::fs::{Mode, OFlags};
+
+/// The free space of a file system.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DiskRoom {
+    pub(crate) free_bytes: u64,
+    pub(crate) block_bytes: u64,
+}
+
+pub(crate) fn path_of(bytes: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(bytes))
+}
+
+pub(crate) fn stamp_of(metadata: &Metadata) -> EntryStamp {
+    EntryStamp {
+        mode: u16::try_from(metadata.mode() & u32::from(MODE_BITS)).expect("masked"),
+        seconds: metadata.mtime(),
+        nanos: metadata.mtime_nsec().try_into().unwrap_or(0),
+    }
+}
+
+/// Opens a file that a link or a pipe may have replaced since it was listed.
+pub(crate) fn open_listed(path: &Path) -> io::Result<File> {
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    Ok(rustix::fs::open(path, flags, Mode::empty())?.into())
+}
+
+/// Opens a file for reading and writing. A new one gets `mode`, within the umask.
+pub(crate) fn open_writable(dir: &Dir, name: &str, mode: u16, creates: bool) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).create(creates);
+    let file = dir.open_with(name, options.mode(u32::from(mode) | 0o600))?;
+    Ok(file.into_std())
+}
+
+pub(crate) fn create_folder(dir: &Dir, name: &Path, mode: u16) -> io::Result<()> {
+    dir.create_dir_with(name, DirBuilder::new().mode(u32::from(mode) | 0o700))
+}
+
+/// Sets the modification time of an entry itself, even if it is a link.
+pub(crate) fn set_time(dir: &Dir, name: &Path, stamp: EntryStamp) -> io::Result<()> {
+    let seconds = Duration::from_secs(stamp.seconds.unsigned_abs());
+    let whole = if stamp.seconds < 0 {
+        UNIX_EPOCH.checked_sub(seconds)
+    } else {
+        UNIX_EPOCH.checked_add(seconds)
+    };
+    let time = whole.and_then(|whole| whole.checked_add(Duration::from_nanos(stamp.nanos.into())));
+    let time = cap_std::time::SystemTime::from_std(time.ok_or(io::ErrorKind::InvalidInput)?);
+    dir.set_symlink_times(name, None, Some(SystemTimeSpec::Absolute(time)))
+}
+
+/// Returns `None` for a file system that states no size, as some of FUSE do.
+pub(crate) fn room_in(dir: &Dir) -> io::Result<Option<DiskRoom>> {
+    let disk = rustix::fs::fstatvfs(dir)?;
+    Ok((disk.f_blocks > 0).then(|| DiskRoom {
+        free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
+        block_bytes: disk.f_frsize.max(1),
+    }))
+}
+
+/// Writes everything in the file system of `file` to its disk.
+#[cfg(target_os = "linux")]
+pub(crate) fn sync_file_system(file: &File) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(file)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn sync_file_system(file: &File) -> io::Result<()> {
+    rustix::fs::sync();
+    file.sync_all()
+}
