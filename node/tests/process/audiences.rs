@@ -18,14 +18,18 @@ use super::{
 /// A node with its own keys, whose commands have no default audience.
 pub(crate) struct Machine {
     pub(crate) home: Bench,
-    node: Node,
+    pub(crate) node: Node,
 }
 
 impl Machine {
     /// Creates the network. The machine is named `server`.
     pub(crate) async fn first() -> Self {
+        Self::first_named("server").await
+    }
+
+    pub(crate) async fn first_named(name: &str) -> Self {
         let home = Bench::new();
-        let node = start(&home, "create --label server", TCP).await;
+        let node = start(&home, &format!("create --label {name}"), TCP).await;
         Self { home, node }
     }
 
@@ -41,7 +45,7 @@ impl Machine {
     }
 
     /// Waits until the roster here names the machine `id`.
-    async fn lists(&self, id: &str) {
+    pub(crate) async fn lists(&self, id: &str) {
         until("the name", async || {
             let list = self
                 .node

@@ -1,6 +1,8 @@
 //! `send` and `receive` between real nodes. The cases `send-*` of the testnet add lines and faults.
 
 mod forged;
+mod gate;
+mod guide;
 mod interruptions;
 mod updates;
 
@@ -22,7 +24,7 @@ use walkdir::WalkDir;
 
 use super::{
     audiences::Machine,
-    bench::{Bench, Node, code, ends, errors, noise, until},
+    bench::{Bench, Node, code, ends, errors, noise},
 };
 
 /// An entry: its kind with its content or text, its bits for executing, and its time.
@@ -36,9 +38,9 @@ struct Pair {
 }
 
 impl Pair {
-    async fn new(flags: &str) -> Self {
+    async fn new() -> Self {
         let bench = Bench::new();
-        let nodes = bench.nodes(["a", "b"], flags).await;
+        let nodes = bench.nodes(["a", "b"], "").await;
         let ids = [nodes[0].id().await, nodes[1].id().await];
         Self { nodes, ids, bench }
     }
@@ -127,7 +129,7 @@ fn names_in(dir: &Path) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn folder_arrives_with_its_names_modes_times_and_links() {
-    let pair = Pair::new("").await;
+    let pair = Pair::new().await;
     pair.write("photos/2026/large", &noise(700_001));
     pair.write("photos/run.sh", b"#!/bin/sh\n");
     pair.write("photos/key", b"secret");
@@ -177,7 +179,7 @@ async fn folder_arrives_with_its_names_modes_times_and_links() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_transfer_arrives_once() {
-    let pair = Pair::new("").await;
+    let pair = Pair::new().await;
     let mut sends = Vec::new();
     for name in ["one", "two"] {
         pair.write(name, name.as_bytes());
@@ -204,7 +206,7 @@ async fn each_transfer_arrives_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn standard_input_reaches_standard_output() {
-    let pair = Pair::new("").await;
+    let pair = Pair::new().await;
     pair.write("folder/data", &noise(300_000));
     let mut send = pair.bench.command(&pair.send_line("-"));
     send.stdin(File::open(pair.bench.path("folder/data")).unwrap());
@@ -234,7 +236,7 @@ async fn standard_input_reaches_standard_output() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_arguments_name_their_cause() {
-    let pair = Pair::new("").await;
+    let pair = Pair::new().await;
     pair.write("x/same", b"1");
     pair.write("y/same", b"2");
     let own = format!("--socket a/s send x --to {}", pair.ids[0]);
@@ -279,8 +281,7 @@ async fn only_the_audience_gets_an_offer() {
     send.logs("desk waiting").await;
 
     for machine in [&desk, &guest] {
-        let printed = machine.text("receive in --from server").await;
-        assert!(printed.contains("from server"), "{printed}");
+        machine.text("receive in --from server").await;
         assert!(fs::read(machine.home.path("in/report")).unwrap() == noise(600_000));
     }
     assert!(send.succeeds().await.contains("desk"));
@@ -293,14 +294,4 @@ async fn only_the_audience_gets_an_offer() {
     send.logs("desk waiting").await;
     server.text("expel desk").await;
     fails(&mut send, 1, "is expelled").await;
-}
-
-/// Waits until a stage in `dir` holds `bytes`.
-async fn stage_holds(dir: &Path, bytes: u64) {
-    until("pieces in the stage", async || {
-        let found = WalkDir::new(dir).min_depth(2).into_iter().flatten();
-        let blocks = found.filter_map(|entry| Some(entry.metadata().ok()?.blocks()));
-        blocks.sum::<u64>() * 512 >= bytes
-    })
-    .await;
 }

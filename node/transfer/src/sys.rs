@@ -7,13 +7,11 @@ use std::{
     io,
     os::unix::{ffi::OsStrExt, fs::MetadataExt},
     path::Path,
-    time::{Duration, UNIX_EPOCH},
 };
 
-use cap_fs_ext::{DirExt, SystemTimeSpec};
 use cap_std::fs::{Dir, DirBuilder, DirBuilderExt, OpenOptions, OpenOptionsExt};
 use opus_fetch::tree::{EntryStamp, MODE_BITS};
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{AtFlags, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT, utimensat};
 
 /// The free space of a file system.
 #[derive(Clone, Copy, Debug)]
@@ -52,17 +50,20 @@ pub(crate) fn create_folder(dir: &Dir, name: &Path, mode: u16) -> io::Result<()>
     dir.create_dir_with(name, DirBuilder::new().mode(u32::from(mode) | 0o700))
 }
 
-/// Sets the modification time of an entry itself, even if it is a link.
+/// Sets the modification time of the entry `name` directly in `dir`, even if it is a link. The call
+/// of cap-std panics before 1970.
 pub(crate) fn set_time(dir: &Dir, name: &Path, stamp: EntryStamp) -> io::Result<()> {
-    let seconds = Duration::from_secs(stamp.seconds.unsigned_abs());
-    let whole = if stamp.seconds < 0 {
-        UNIX_EPOCH.checked_sub(seconds)
-    } else {
-        UNIX_EPOCH.checked_add(seconds)
+    let times = Timestamps {
+        last_access: Timespec {
+            tv_sec: 0,
+            tv_nsec: UTIME_OMIT,
+        },
+        last_modification: Timespec {
+            tv_sec: stamp.seconds,
+            tv_nsec: stamp.nanos.into(),
+        },
     };
-    let time = whole.and_then(|whole| whole.checked_add(Duration::from_nanos(stamp.nanos.into())));
-    let time = cap_std::time::SystemTime::from_std(time.ok_or(io::ErrorKind::InvalidInput)?);
-    dir.set_symlink_times(name, None, Some(SystemTimeSpec::Absolute(time)))
+    Ok(utimensat(dir, name, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
 /// Returns `None` for a file system that states no size, as some of FUSE do.

@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 use super::{config, ctx::ServiceCtx};
 
 /// How long `gateway.add` waits for the ports of a service. Later, its first replica decides.
-const REPLICA_WAIT: Duration = Duration::from_secs(2);
+const PORTS_WAIT: Duration = Duration::from_secs(2);
 
 /// Orders concurrent edits of the list.
 static EDITING: Mutex<()> = Mutex::const_new(());
@@ -72,7 +72,7 @@ async fn complete(ctx: &ServiceCtx, gate: &mut Gate, replaced: Option<&Gate>) ->
             .ask(move |core| core.subscribe(&entry.app))
             .await?
     {
-        service.wait(REPLICA_WAIT).await;
+        service.wait(PORTS_WAIT).await;
         let replicas = Arc::clone(&service.watch().borrow().replicas);
         let ports = replicas.iter().flat_map(|replica| &replica.first_ports);
         let only = only_port(gate, &ports.copied().collect());

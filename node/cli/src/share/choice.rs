@@ -60,7 +60,10 @@ pub(super) async fn check_existing(
     let known = known_ports(client, app, spec).await;
     let new = args.ports().map(name_of).find(|port| !known.contains(port));
     // A spec from a file lists no ports, and its owner has written the audience there.
-    let Some(port) = new.filter(|_| !known.is_empty() || args.private) else {
+    if known.is_empty() && !args.private {
+        return Ok(());
+    }
+    let Some(port) = new else {
         return Ok(());
     };
 

@@ -69,7 +69,7 @@ async fn is_refused(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forged_manifests_are_refused_and_write_nothing() {
-    let pair = Pair::new("").await;
+    let pair = Pair::new().await;
     let (empty, link) = (EntryKind::File(0), EntryKind::Link("..".into()));
     let top = (0, "top", EntryKind::Folder);
 

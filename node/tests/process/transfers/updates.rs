@@ -10,7 +10,7 @@ use crate::bench::noise;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn existing_name_fails_and_the_transfer_stays_on_offer() {
-    let pair = Pair::new("").await;
+    let pair = Pair::new().await;
     pair.write("report", b"new");
     pair.write("in/report", b"earlier");
 
@@ -27,7 +27,7 @@ async fn existing_name_fails_and_the_transfer_stays_on_offer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn update_replaces_only_what_has_changed() {
-    let pair = Pair::new("").await;
+    let pair = Pair::new().await;
     let mut large = noise(3_000_000);
     pair.write("work/large", &large);
     pair.write("work/moved", &noise(2_000_001)[1..]);
@@ -81,7 +81,7 @@ async fn update_replaces_only_what_has_changed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn update_follows_no_link_at_the_receiver() {
-    let pair = Pair::new("").await;
+    let pair = Pair::new().await;
     pair.write("work/file", b"new");
     pair.write("work/sub/file", b"new");
     pair.write("in/private/file", b"earlier");

@@ -59,6 +59,12 @@ example b 'opus-node run' >>b.log 2>&1 &
 shows ' 1 peer' on b 'opus-node status'
 shows '20 Mbit/s' example b 'opus-node limit --up'
 
+mkdir photos && echo picture >photos/one && echo notes >notes.txt
+example a 'opus-node send' >send.log 2>&1 &
+example b 'opus-node receive' >receive.log 2>&1
+wait $!
+diff -r photos Inbox/photos
+
 example b 'opus-node limit --hosting'
 example a 'opus-node deploy' >deploy.log
 example a 'opus-node gateway add site'

@@ -87,8 +87,10 @@ impl Inbox {
         let is_folder = |&entry: &usize| entries[entry].kind == EntryKind::Folder;
         let folders: Vec<usize> = (0..entries.len()).filter(is_folder).collect();
         for &entry in &folders {
-            let path = self.manifest.path(entry);
-            let timed = sys::set_time(&self.dir, sys::path_of(&path), entries[entry].stamp);
+            let listed = &entries[entry];
+            let timed = (self.open_folder(listed.parent)).and_then(|folder| {
+                sys::set_time(&folder, sys::path_of(&listed.name), listed.stamp)
+            });
             timed.map_err(|error| self.error_at("set the time of", entry, error))?;
         }
 

@@ -341,6 +341,17 @@ async fn time_until_listed(lab: &Lab, what: &str, offline: &[usize]) -> Duration
     began.elapsed()
 }
 
+/// The traffic of the server for each other node, bytes per second.
+async fn idle_traffic(lab: &Lab) -> u64 {
+    let traffic = || {
+        let totals = lab.handle(0).unwrap().traffic().meter().totals();
+        totals.sent + totals.received
+    };
+    let before = traffic();
+    sleep(2 * SETTLE).await;
+    (traffic() - before) / (2 * SETTLE.as_secs()) / (lab.len() as u64 - 1)
+}
+
 /// One server, and homes that all join at the same moment. Each is in a group.
 #[expect(
     clippy::print_stderr,
@@ -368,19 +379,15 @@ async fn assert_town_lists_its_machines(homes: u32) {
     }
     eprintln!("all are admitted: {:?}", began.elapsed());
     let joined = time_until_listed(&lab, "after the last admission", &[]).await;
+    sleep(3 * SETTLE).await;
+    let without_groups = idle_traffic(&lab).await;
+
     let group_of = |home| (home, format!("group-{}", home % GROUPS));
     let groups: Vec<_> = (1..lab.len()).map(group_of).collect();
     set_groups(&lab, 0, &groups, true, 1).await;
-
-    sleep(3 * SETTLE).await;
-    let traffic = || {
-        let totals = lab.handle(0).unwrap().traffic().meter().totals();
-        totals.sent + totals.received
-    };
-    let before = traffic();
     sleep(2 * SETTLE).await;
-    let per_member = (traffic() - before) / (2 * SETTLE.as_secs()) / u64::from(homes);
-    eprintln!("idle server: {per_member} B/s for each member");
+    let per_member = idle_traffic(&lab).await;
+    eprintln!("idle server: {per_member} B/s for each member; {without_groups} without groups");
 
     lab.kill(2).await;
     lab.wires().network().partition(&[3]).unwrap();
