@@ -204,9 +204,8 @@ impl Supply {
         self.latency + REQUEST_COST.mul_f64(queued) + FAILURE_COST.mul_f64(self.failures)
     }
 
-    /// The bytes that it answers promptly.
-    pub(crate) const fn window(&self) -> usize {
-        self.window.limit()
+    pub(crate) const fn window(&self) -> Window {
+        self.window
     }
 
     /// Whether its offers make a piece less rare.

@@ -7,12 +7,14 @@ use crate::kind::{Bulk, PIECE_BYTES};
 pub(crate) struct Window {
     limit: usize,
     used: usize,
+    has_shrunk: bool,
 }
 
 impl Window {
     pub(crate) const INITIAL: Self = Self {
         limit: 3 * PIECE_BYTES,
         used: 0,
+        has_shrunk: false,
     };
 
     pub(crate) const fn admits(&self, bytes: usize) -> bool {
@@ -21,6 +23,11 @@ impl Window {
 
     pub(crate) const fn limit(&self) -> usize {
         self.limit
+    }
+
+    /// The limit, once an answer has been late.
+    pub(crate) fn filled(&self) -> Option<usize> {
+        self.has_shrunk.then_some(self.limit)
     }
 
     pub(crate) const fn used(&self) -> usize {
@@ -39,6 +46,7 @@ impl Window {
     pub(crate) fn adapt(&mut self, bulk: Bulk, bytes: usize, is_prompt: bool) {
         if !is_prompt {
             self.limit = self.limit.saturating_sub(bytes / 2);
+            self.has_shrunk = true;
         } else if 2 * self.used >= self.limit {
             let step = if bulk.is_file() { bytes } else { bytes / 2 };
             self.limit = (self.limit + step).min(bulk.window_max());

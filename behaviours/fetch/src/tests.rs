@@ -81,6 +81,10 @@ impl Volunteers {
 
     /// An origin and `copies` holders of full pieces, each with an uplink of `bytes_per_s`.
     fn with_uplinks(copies: u32, pieces: u8, bytes_per_s: u64) -> Self {
+        Self::with_rates(copies, pieces, move |_| bytes_per_s)
+    }
+
+    fn with_rates(copies: u32, pieces: u8, rate_of: impl Fn(NodeId) -> u64 + 'static) -> Self {
         let mut all = Self::new(copies + 1, copies as usize);
         let full_piece = |number| vec![number; PIECE_BYTES].into();
         all.content = (0..pieces).map(full_piece).collect();
@@ -96,7 +100,7 @@ impl Volunteers {
             free_at.retain(|_, at| *at > now);
             let start = *free_at.entry(to).or_insert(now);
             let shared_bytes = (part.len() * free_at.len()) as u64;
-            let end = start + Duration::from_micros(shared_bytes * 1_000_000 / bytes_per_s);
+            let end = start + Duration::from_micros(shared_bytes * 1_000_000 / rate_of(from));
             free_at.insert(to, end);
             LinkFault::Late(end - now)
         });
@@ -184,6 +188,14 @@ fn holders_fill_the_line_of_the_origin_with_one_copy() {
     let mut all = Volunteers::with_uplinks(4, 40, 250_000);
     assert_eq!(all.run(55).len(), 4);
     assert!(all.sent_by(node(0)) <= 44, "{}", all.sent_by(node(0)));
+}
+
+#[test]
+fn fast_origin_does_not_leave_its_holders_to_their_slow_lines() {
+    // Each holder would need 130 s to pass on its half.
+    let rate_of = |id| if id == node(0) { 20_000_000 } else { 250_000 };
+    let mut all = Volunteers::with_rates(2, 250, rate_of);
+    assert_eq!(all.run(45).len(), 2);
 }
 
 #[test]

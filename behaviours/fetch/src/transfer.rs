@@ -39,6 +39,8 @@ const ASK_INTERVAL_PER_HOLDER: Duration = Duration::from_millis(125);
 const UNWRITTEN_BYTES_MAX: usize = 2 * WINDOW_BYTES_MAX;
 /// A piece that the store has not confirmed in this time is missing again.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time for holders that start together to meet. One without a partner then counts as alone.
+const MEETING_TIME: Duration = Duration::from_secs(2);
 /// Maximum number of links, and of remembered liars. Overflow: ignored.
 const PEERS_MAX: usize = 32;
 /// The tag of the crowd's only flow.
@@ -140,7 +142,7 @@ impl PieceTransfer {
     /// missing. `reach` returns whether one is connected.
     pub fn poll(&mut self, now: Time, holders: &[NodeId], reach: impl FnMut(NodeId) -> bool) {
         self.expire(now);
-        self.is_alone = holders == [self.origin];
+        self.is_alone = holders == [self.origin] && now - self.crowd.joined() >= MEETING_TIME;
 
         let is_needless = |&(peer, link): &(&NodeId, &HolderLink)| {
             self.missing == 0 || (!holders.contains(peer) && link.sent.is_empty())

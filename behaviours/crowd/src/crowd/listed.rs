@@ -13,13 +13,21 @@ use crate::{flow::CrowdFlow, partner::Partner, set::PieceSet};
 /// The source withholds a piece for this time, in which its receiver gets and offers it.
 const WITHHELD: Duration = Duration::from_secs(5);
 /// Partners spare the source nothing if it is this many times faster than all of them together.
-/// Windows stand for rates, and the largest one for 80 Mbit/s, so 10 Mbit/s always suffice.
+/// Windows stand for rates, and the largest one for 70 Mbit/s, so 9 Mbit/s always suffice.
 const LEAD_MAX: usize = 8;
 
-/// Decides whether the source sends piece `number` of `flow` to a member with other suppliers.
-pub(super) fn grant(now: Time, to: NodeId, flow: &mut CrowdFlow, number: u64) -> bool {
+/// Decides whether the source sends piece `number` of `flow` to a member. One that `is_alone`
+/// cannot get it elsewhere.
+pub(super) fn grant(
+    now: Time,
+    to: NodeId,
+    is_alone: bool,
+    flow: &mut CrowdFlow,
+    number: u64,
+) -> bool {
     let withheld = flow.withheld.get(&number);
-    let is_granted = flow.can_serve(number) && withheld.is_none_or(|&(_, until)| until <= now);
+    let is_granted =
+        flow.can_serve(number) && (is_alone || withheld.is_none_or(|&(_, until)| until <= now));
 
     if is_granted {
         flow.withheld.insert(number, (to, now + WITHHELD));
@@ -54,8 +62,12 @@ pub(super) fn spared_offers<'a>(
         let supply = &partner.supply;
         other != peer && supply.is_reliable() && !supply.is_refusing()
     });
-    let windows = dependable.clone().map(|(_, other)| other.supply.window());
-    if LEAD_MAX * windows.sum::<usize>() < partners[&peer].supply.window() {
+    // A window shows the rate of a link only once it has filled that.
+    let supplies = dependable
+        .clone()
+        .map(|(_, other)| other.supply.window().filled());
+    let together = supplies.sum::<Option<usize>>();
+    if together.is_some_and(|bytes| LEAD_MAX * bytes < partners[&peer].supply.window().limit()) {
         return Vec::new();
     }
 

@@ -96,10 +96,10 @@ impl Crowd {
         let Some(flow) = self.flows.get_mut(&piece.flow) else {
             return false;
         };
-        if is_alone || flow.source != self.me {
+        if flow.source != self.me {
             return flow.can_serve(piece.number);
         }
-        listed::grant(now, to, flow, piece.number)
+        listed::grant(now, to, is_alone, flow, piece.number)
     }
 
     /// The pieces of a listed `flow` that [`Crowd::grant`] would grant.
