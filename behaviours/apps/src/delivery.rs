@@ -8,6 +8,8 @@ use opus_model::Class;
 use crate::error::{SpecError, check_range};
 
 const PATIENCE_MS_DEFAULT: u32 = 2_000;
+/// A database's checkpoint or a full pipe can hold a program up for tens of seconds.
+const STALL_MS_DEFAULT: u32 = 60_000;
 const KEEP_KIB_DEFAULT: u32 = 8_192;
 const KEEP_S_DEFAULT: u32 = 60;
 /// One hour.
@@ -24,8 +26,10 @@ const SENDER_COPIES_MAX: u32 = 12;
 pub struct Delivery {
     /// What the source does when a receiver falls behind.
     pub behind: Behind,
-    /// Longest wait for a receiver that reads nothing, in milliseconds.
+    /// Longest wait for a receiver that is gone, in milliseconds.
     pub patience_ms: u32,
+    /// The same for one that is connected but reads nothing. `None`: `patience_ms`.
+    pub stall_ms: Option<u32>,
     /// Size of the latest frames that are kept for late and returning receivers, in KiB.
     pub keep_kib: u32,
     /// Time for which frames are kept, in seconds, even after their sender has ended.
@@ -52,6 +56,10 @@ impl Delivery {
         Self {
             behind: Behind::Wait,
             patience_ms: PATIENCE_MS_DEFAULT,
+            stall_ms: match class {
+                Class::Complete => Some(STALL_MS_DEFAULT),
+                Class::Timed { .. } => None,
+            },
             keep_kib: match class {
                 Class::Complete => KEEP_KIB_DEFAULT,
                 Class::Timed { .. } => 0,
@@ -67,6 +75,22 @@ impl Delivery {
         Duration::from_millis(self.patience_ms.into())
     }
 
+    /// Returns the wait for a receiver that reads nothing.
+    pub fn stall(&self) -> Duration {
+        Duration::from_millis(self.stall_ms.unwrap_or(self.patience_ms).into())
+    }
+
+    /// Returns whether `self` is `present`, apart from a default `stall_ms` that `present` lacks.
+    pub(crate) fn is_same_but_for_stall(&self, present: &Self) -> bool {
+        let stall_ms = present.stall_ms.or(Some(STALL_MS_DEFAULT));
+        self == present
+            || *self
+                == Self {
+                    stall_ms,
+                    ..*present
+                }
+    }
+
     /// Returns `keep_kib` in bytes.
     pub fn keep_bytes(&self) -> u64 {
         u64::from(self.keep_kib) << 10
@@ -79,6 +103,9 @@ impl Delivery {
 
     pub(crate) fn check(&self) -> Result<(), SpecError> {
         check_range("delivery.patience_ms", self.patience_ms, 1, PATIENCE_MS_MAX)?;
+        if let Some(stall_ms) = self.stall_ms {
+            check_range("delivery.stall_ms", stall_ms, 1, PATIENCE_MS_MAX)?;
+        }
         check_range("delivery.keep_kib", self.keep_kib, 0, KEEP_KIB_MAX)?;
         check_range("delivery.keep_s", self.keep_s, 0, KEEP_S_MAX)?;
         self.sender_copies.map_or(Ok(()), |copies| {

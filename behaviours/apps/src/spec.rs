@@ -195,7 +195,10 @@ impl Spec {
     ///
     /// Errors: [`SpecError`], which names the table.
     pub fn check_successor(&self, next: &Self) -> Result<(), SpecError> {
-        let is_default = self.delivery == Some(Delivery::default_for(self.class()));
+        let default = Delivery::default_for(self.class());
+        let is_default = self
+            .delivery
+            .is_some_and(|table| default.is_same_but_for_stall(&table));
         let needs_delivery = !is_default || next.class() == Class::Complete;
         let table = if self.retired || next.retired {
             return Ok(());

@@ -52,7 +52,20 @@ impl Spec {
 
         completed.add_default_delivery();
         completed.add_first_defaults(self.is_signed());
-        self.access().has_default && completed == *self && present != self
+        self.access().has_default
+            && self.is_same_but_for_stall(&completed)
+            && !self.is_same_but_for_stall(present)
+    }
+
+    /// Returns whether this is `present`, apart from a default `stall_ms` that `present` lacks.
+    pub fn is_same_but_for_stall(&self, present: &Self) -> bool {
+        let mut aligned = present.clone();
+        if let (Some(own), Some(table)) = (self.delivery, &mut aligned.delivery)
+            && own.is_same_but_for_stall(table)
+        {
+            *table = own;
+        }
+        aligned == *self
     }
 
     /// Gives the version after `present` its omitted audiences, and all that commands have set:

@@ -241,6 +241,8 @@ pub struct Delivery {
     pub flags: u8,
     /// The payload.
     pub data: Bytes,
+    /// The [`crate::SendOptions::mark`] of this frame.
+    pub mark: Option<Bytes>,
 }
 
 /// The state of a local sink in a complete flow, while no delivery can report it.

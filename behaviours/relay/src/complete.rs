@@ -8,12 +8,14 @@
 //!
 //! This file receives and forwards frames. `sinks` delivers them, `repair` exchanges control
 //! frames with neighbours, and `role` applies back-pressure and handles edges and lost children.
+//! `receipts` records which nodes have a stream whole.
 
 mod activity;
 mod cursor;
 mod downstream;
 pub(crate) mod file;
 mod opening;
+mod receipts;
 mod repair;
 mod retention;
 pub(crate) mod ring;
@@ -24,7 +26,7 @@ mod sinks;
 mod state;
 
 use bytes::BytesMut;
-use opus_core::{Offence, Time};
+use opus_core::{NodeId, Offence, Time};
 
 pub(crate) use self::state::Role;
 use self::{
@@ -33,7 +35,7 @@ use self::{
     file::FlowFiles,
     retention::{evict, memory, shared_space, slots_max, space},
     ring::{Inserted, Ring, RingEntry},
-    state::{GapState, LastDigest, SourceEnds, SourceWindow, StartBounds, Upstream},
+    state::{FlowReports, GapState, LastDigest, SourceEnds, SourceWindow, StartBounds, Upstream},
 };
 use crate::{
     bulk::piece,
@@ -42,6 +44,7 @@ use crate::{
     flow::FlowName,
     header::{BODY_BYTES, FLAG_LAST, Header, Hop, is_piece, rewrite},
     peer::PeerIndex,
+    receipt::Receipt,
     sealing,
     segments::{incarnation, incarnation_start},
     sink::LocalSink,
@@ -64,7 +67,7 @@ pub(crate) struct Complete {
     links: Vec<Downstream>,
     cursors: Vec<Cursor>,
     upstreams: Vec<Upstream>,
-    last_digest: LastDigest,
+    reports: FlowReports,
     ends: SourceEnds,
     gap: GapState,
     pub(crate) role: Role,
@@ -85,7 +88,7 @@ impl Complete {
             links: Vec::new(),
             cursors: Vec::new(),
             upstreams: Vec::new(),
-            last_digest: LastDigest::default(),
+            reports: FlowReports::default(),
             ends: SourceEnds::default(),
             gap: GapState::default(),
             role: Role::Relay,
@@ -121,6 +124,7 @@ impl Complete {
         }
         let slots = self.slots_for(ctx, header.seq);
         let bytes = entry.frame.len() - BODY_BYTES;
+        let added = ctx.policy.trailer_bytes() + sealing::added_bytes(&entry.frame);
         if self.ring.is_beyond(header.seq, slots) {
             self.jump_for(ctx, from, header.seq, &mut entry);
         }
@@ -149,8 +153,7 @@ impl Complete {
         self.stats.frames += 1;
         self.files.on_pushed(ctx, header.seq);
         if self.files.latest.is_some() {
-            let payload =
-                bytes.saturating_sub(ctx.policy.trailer_bytes() + sealing::bytes_for(header.flags));
+            let payload = bytes.saturating_sub(added);
             self.files
                 .on_file_frame(ctx, header.seq, payload, header.flags & FLAG_LAST != 0);
             self.files.spool(&mut self.ring, ctx, header.seq);
@@ -509,6 +512,20 @@ impl Complete {
         ctx.timers.clear(Timer::Gap(self.name.at));
     }
 
+    /// The receipts from frame `first` on.
+    pub(crate) fn receipts_from(&self, first: u64) -> Vec<Receipt> {
+        self.reports.receipts.in_force(first).collect()
+    }
+
+    pub(crate) fn has_unheard_receipt(&self, me: NodeId) -> bool {
+        self.role == Role::Relay && self.reports.receipts.is_unheard(me)
+    }
+
+    /// The frame before the position; 0 without one.
+    fn last_frame(&self) -> u64 {
+        self.ring.position().unwrap_or(0).saturating_sub(1)
+    }
+
     pub(crate) fn holds(&self, seq: u64) -> bool {
         self.ring.get(seq).is_some()
     }
@@ -524,7 +541,7 @@ impl Complete {
                 next: self.ring.position().unwrap_or(0),
                 acked: self.acked().unwrap_or(0),
                 stable: self.stable,
-                ..self.stats.progress
+                left_behind: self.reports.receipts.left_behind(),
             },
             ..self.stats.clone()
         }

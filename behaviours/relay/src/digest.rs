@@ -6,7 +6,8 @@
 //! - the highest sequence number that its whole branch has acknowledged;
 //! - a bitmap of the frames received beyond the position;
 //! - the highest hop sequence number received on this link;
-//! - the nodes below the sender.
+//! - the nodes below the sender;
+//! - the receipts that the source may still lack.
 //!
 //! The hop sequence number distinguishes loss from delay. A missing frame that was written before
 //! it is lost; one that was written after it may still be in flight.
@@ -20,6 +21,7 @@
 use crate::{
     header::{u32_at, u64_at},
     predecessor::Statement,
+    receipt::{RECEIPTS_MAX, Receipt},
     segments::Segments,
 };
 
@@ -60,6 +62,8 @@ pub(crate) struct Digest {
     pub(crate) words: Vec<u64>,
     /// Short ids of the nodes below the sender, nearest first.
     pub(crate) branches: Vec<u64>,
+    /// They fill the rest of the payload.
+    pub(crate) receipts: Vec<Receipt>,
 }
 
 impl Digest {
@@ -119,6 +123,9 @@ impl Digest {
         {
             bytes.extend_from_slice(&word.to_le_bytes());
         }
+        for receipt in self.receipts.iter().take(RECEIPTS_MAX) {
+            receipt.write(&mut bytes);
+        }
         bytes
     }
 
@@ -128,8 +135,10 @@ impl Digest {
             return None;
         }
         let (flags, words, branches) = (bytes[28], bytes[29] as usize, bytes[30] as usize);
-        let whole = DIGEST_FIXED + 8 * (words + branches) == bytes.len();
-        if !whole || words > WORDS_MAX || branches > BRANCHES_MAX || flags > (NEW | HOP | SINK) {
+        let receipts = bytes.get(DIGEST_FIXED + 8 * (words + branches)..)?;
+        let receipts = receipts.chunks(Receipt::BYTES);
+        let fits = words <= WORDS_MAX && branches <= BRANCHES_MAX && receipts.len() <= RECEIPTS_MAX;
+        if !fits || flags > (NEW | HOP | SINK) {
             return None;
         }
         let next = u64_at(bytes, 0);
@@ -151,6 +160,7 @@ impl Digest {
             credit: bytes[31].checked_sub(1),
             words: read(DIGEST_FIXED, words),
             branches: read(DIGEST_FIXED + 8 * words, branches),
+            receipts: receipts.map(Receipt::read).collect::<Option<_>>()?,
         })
     }
 }
@@ -242,6 +252,7 @@ mod tests {
             has_sink: true,
             words: vec![0b101, 1 << 63],
             branches: vec![11, 12],
+            receipts: vec![Receipt::of_branch(12, 85, crate::ReceiptState::Behind)],
         }
     }
 

@@ -72,6 +72,9 @@ struct SinkTable {
     slots: BTreeMap<u32, u16>,
     /// Positions of the sinks of closed overlays, in case these are reopened.
     parked: BTreeMap<u32, Starts>,
+    /// The source and the last frame of the stream that a sink has confirmed last. It outlasts the
+    /// overlay, which a node leaves between two such sinks.
+    confirmed: BTreeMap<OverlayId, (NodeId, u64)>,
 }
 
 impl Forward {

@@ -19,12 +19,14 @@ pub(crate) const PAYLOAD_MAX: usize = 64 * 1024;
 pub(crate) const SIGNATURE_BYTES: usize = ed25519_dalek::SIGNATURE_LENGTH;
 /// Bytes that follow the encrypted payload of a sealed frame, before any signature.
 pub(crate) const SEAL_BYTES: usize = 32;
+/// Bytes of a program's mark, which follows the payload inside any seal. Nodes do not read it.
+pub const MARK_BYTES: usize = 40;
 /// Header size including the length field.
 pub const HEADER_BYTES: usize = 64;
 /// Header size without the length field, which the transport strips.
 pub(crate) const BODY_BYTES: usize = HEADER_BYTES - 4;
-/// Maximum value of the length field, which only a sealed and signed frame may reach.
-pub const FRAME_MAX: usize = BODY_BYTES + PAYLOAD_MAX + SEAL_BYTES + SIGNATURE_BYTES;
+/// Maximum value of the length field, which only a marked, sealed and signed frame may reach.
+pub const FRAME_MAX: usize = BODY_BYTES + PAYLOAD_MAX + MARK_BYTES + SEAL_BYTES + SIGNATURE_BYTES;
 /// The same for a piece, which adds its own signature, and in a stream a few fields and a second
 /// one for parity. Only partners get such frames.
 pub const PIECE_MAX: usize = FRAME_MAX + 160;
@@ -77,8 +79,8 @@ pub(crate) const FLAG_STOPPED: u16 = 512;
 pub(crate) const FLAG_DETACHED: u16 = 1024;
 /// Earlier frames belong to the same stream of the source's program.
 pub(crate) const FLAG_MIDSTREAM: u16 = 2048;
-/// The acknowledgement of a digest omits a receiver that was left behind.
-pub(crate) const FLAG_LEFT_BEHIND: u16 = 4096;
+/// The payload ends with a mark of [`MARK_BYTES`].
+pub(crate) const FLAG_MARKED: u16 = 4096;
 
 /// The data frame is a piece; see [`crate::bulk::piece`].
 pub(crate) const FLAG_PIECE: u16 = 8192;
@@ -90,7 +92,7 @@ pub(crate) const DELIVERY_GAP: u8 = 2;
 /// Delivery flag for [`FLAG_LAST`].
 pub(crate) const DELIVERY_LAST: u8 = 4;
 /// Delivery flag for [`FLAG_DUPLICATE`].
-const DELIVERY_DUPLICATE: u8 = 16;
+pub(crate) const DELIVERY_DUPLICATE: u8 = 16;
 /// Delivery flag for [`FLAG_MORE`].
 pub(crate) const DELIVERY_MORE: u8 = 32;
 /// Delivery flag for [`FLAG_CONTINUED`]. It is removed before a sink sees it.
@@ -293,6 +295,20 @@ pub(crate) fn is_piece(body: &[u8]) -> bool {
 /// Whether `body`, which must hold a whole header, has [`FLAG_MIDSTREAM`].
 pub(crate) fn is_midstream(body: &[u8]) -> bool {
     u16::from_le_bytes([body[18], body[19]]) & FLAG_MIDSTREAM != 0
+}
+
+/// Bytes of the mark in `body`, which must hold a whole header.
+pub(crate) fn mark_bytes(body: &[u8]) -> usize {
+    let is_marked = u16::from_le_bytes([body[18], body[19]]) & FLAG_MARKED != 0;
+    if is_marked { MARK_BYTES } else { 0 }
+}
+
+/// Removes the mark from the opened `payload` of the frame `body`, if it has one.
+pub(crate) fn take_mark(body: &[u8], payload: &mut Bytes) -> Option<Bytes> {
+    if mark_bytes(body) == 0 {
+        return None;
+    }
+    Some(payload.split_off(payload.len().checked_sub(MARK_BYTES)?))
 }
 
 /// Whether `body` is a kept frame that was sent on request.

@@ -61,6 +61,9 @@
 //! A restarted source states where its previous incarnation ended ([`Predecessor`]), and a sink
 //! that lacks frames up to there sees a gap. If no frame follows a gap, a [`Notice`] reports it.
 //!
+//! [`Receipt`]s travel with the acknowledgements, so the source learns which nodes have a stream
+//! whole, and which were left behind.
+//!
 //! With many senders, each flow takes the tree as undirected and points it at its sender.
 //!
 //! # Bulk
@@ -130,6 +133,7 @@ mod peer;
 mod policy;
 mod predecessor;
 mod queue;
+mod receipt;
 mod replay;
 mod route;
 mod sealing;
@@ -158,13 +162,14 @@ pub use crate::{
     forward::{Forward, ParallelBatch, Purpose},
     header::{
         BadFrame, FLAG_ACK_NOW, FLAG_COMPLETE, FLAG_LAST, FLAG_SEALED, FLAG_STANDBY, FRAME_MAX,
-        FrameKind, HEADER_BYTES, Header, PIECE_MAX, flow_tag,
+        FrameKind, HEADER_BYTES, Header, MARK_BYTES, PIECE_MAX, flow_tag,
     },
     install::{InboundLink, Install, InstallError, OutboundLink, PrimaryLink},
     line::{BACKLOG_MEMORY, LineCommand, LineEstimate, Uploaded},
     peer::line_link::PathCounts,
     policy::{Behind, Policy},
     predecessor::Predecessor,
+    receipt::{Receipt, ReceiptState},
     sealing::{PlainEnd, SealCommand, SealEvent, SealKey},
     signature::FrameKeys,
     sink::start::SinkStart,

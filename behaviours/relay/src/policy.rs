@@ -61,7 +61,7 @@ pub struct Policy {
 impl Policy {
     /// The policy that an owner chose. Timed classes use only the last two arguments.
     ///
-    /// `patience` is the wait for a receiver that reads nothing, and is raised to at least 600 ms.
+    /// `patience` is the wait for a receiver that is gone or reads nothing, at least 600 ms.
     /// Each flow keeps its latest `keep_bytes` of payload until they are `keep_for` old.
     pub fn new(behind: Behind, patience: Duration, keep_bytes: u64, keep_for: Duration) -> Self {
         let patience = patience.max(PATIENCE_MIN);
@@ -78,6 +78,13 @@ impl Policy {
             is_signed: false,
             piece_copies: 0,
         }
+    }
+
+    /// This policy with its own wait for a receiver that is connected but reads nothing.
+    #[must_use]
+    pub fn with_stall(mut self, stall: Duration) -> Self {
+        self.stall = stall.max(PATIENCE_MIN);
+        self
     }
 
     /// This policy with failover, which only timed classes use.

@@ -63,6 +63,6 @@ pub(crate) fn flags_without_end(frame: &[u8], policy: &Policy) -> Option<u8> {
 
 fn is_end_marker(frame: &[u8], policy: &Policy) -> bool {
     let signatures = policy.trailer_bytes() + piece::trailer_bytes(frame);
-    frame.len() == BODY_BYTES + sealing::trailer_bytes(frame) + signatures
+    frame.len() == BODY_BYTES + sealing::added_bytes(frame) + signatures
         && delivery_flags(frame) & (DELIVERY_LAST | DELIVERY_CONTINUED) == DELIVERY_LAST
 }

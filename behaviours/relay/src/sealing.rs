@@ -20,14 +20,15 @@ use serde::{Deserialize, Serialize};
 use crate::{
     flow::FlowName,
     header::{
-        FLAG_CONTINUED, FLAG_DUPLICATE, FLAG_LAST, FLAG_MIDSTREAM, FLAG_MORE, FLAG_SEALED, Header,
-        PAYLOAD_MAX, SEAL_BYTES, u64_at,
+        FLAG_CONTINUED, FLAG_DUPLICATE, FLAG_LAST, FLAG_MARKED, FLAG_MIDSTREAM, FLAG_MORE,
+        FLAG_SEALED, Header, PAYLOAD_MAX, SEAL_BYTES, mark_bytes, u64_at,
     },
     segments::incarnation,
 };
 
 /// The flags that a seal covers. The others differ between a frame and its piece.
-const COVERED_FLAGS: u16 = FLAG_LAST | FLAG_DUPLICATE | FLAG_MORE | FLAG_CONTINUED | FLAG_MIDSTREAM;
+const COVERED_FLAGS: u16 =
+    FLAG_LAST | FLAG_DUPLICATE | FLAG_MORE | FLAG_CONTINUED | FLAG_MIDSTREAM | FLAG_MARKED;
 /// Maximum keys of an overlay, and statements about plain frames: 16 for each sender. Overflow: one
 /// is forgotten, and reported again if a frame needs it.
 const ENTRIES_MAX: usize = 1_024;
@@ -203,7 +204,7 @@ impl Seals {
     ) -> Opened {
         let overlay = name.id.overlay;
         let is_plain = trailer_bytes(frame) == 0;
-        if content.len() > PAYLOAD_MAX + trailer_bytes(frame) {
+        if content.len() > PAYLOAD_MAX + added_bytes(frame) {
             return Opened::Rejected;
         }
         if is_plain && !self.is_sealed(overlay) {
@@ -306,18 +307,14 @@ impl fmt::Debug for SealKey {
     }
 }
 
-/// Bytes that a seal adds to the frame `body`, which must hold a whole header.
-pub(crate) fn trailer_bytes(body: &[u8]) -> usize {
-    bytes_for(u16::from_le_bytes([body[18], body[19]]))
+/// Bytes that a mark and a seal add to the payload of `body`, which must hold a whole header.
+pub(crate) fn added_bytes(body: &[u8]) -> usize {
+    mark_bytes(body) + trailer_bytes(body)
 }
 
-/// Bytes that a seal adds to a frame with these `flags`.
-pub(crate) const fn bytes_for(flags: u16) -> usize {
-    if flags & FLAG_SEALED == 0 {
-        0
-    } else {
-        SEAL_BYTES
-    }
+fn trailer_bytes(body: &[u8]) -> usize {
+    let is_sealed = u16::from_le_bytes([body[18], body[19]]) & FLAG_SEALED != 0;
+    if is_sealed { SEAL_BYTES } else { 0 }
 }
 
 fn cipher(key: &SealKey, nonce: u64) -> Aegis256<16> {

@@ -20,7 +20,7 @@ use crate::{
     config::{self, Config},
     context::{Ctx, Outputs},
     flow::{FlowId, FlowName, FlowRef},
-    header::DELIVERY_GAP,
+    header::{DELIVERY_GAP, take_mark},
     sealing::Opened,
 };
 
@@ -178,7 +178,7 @@ impl LocalSink {
         name: &FlowName,
         frame: DueFrame<&Bytes>,
     ) -> Option<u64> {
-        let data = match ctx.open(name, frame.body) {
+        let mut data = match ctx.open(name, frame.body) {
             Opened::Payload(data) => data,
             Opened::Locked => return None,
             Opened::Rejected => {
@@ -192,6 +192,7 @@ impl LocalSink {
             flow: name.id,
             seq: frame.seq,
             flags: frame.flags,
+            mark: take_mark(frame.body, &mut data),
             data,
         };
         Some(self.offer(ctx.now, ctx.config, name.at, delivery, ctx.out))
@@ -294,6 +295,7 @@ mod tests {
             seq,
             flags: 0,
             data: Bytes::from(vec![0; 100]),
+            mark: None,
         }
     }
 

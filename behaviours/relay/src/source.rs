@@ -7,8 +7,8 @@ use crate::{
     config::Config,
     flow::FlowName,
     header::{
-        FLAG_CONTINUED, FLAG_DUPLICATE, FLAG_LAST, FLAG_MIDSTREAM, FLAG_MORE, FLAG_SEALED,
-        FrameKind, Header,
+        FLAG_CONTINUED, FLAG_DUPLICATE, FLAG_LAST, FLAG_MARKED, FLAG_MIDSTREAM, FLAG_MORE,
+        FLAG_SEALED, FrameKind, Header, MARK_BYTES,
     },
     predecessor::Statement,
 };
@@ -51,6 +51,8 @@ pub struct SendOptions {
     pub duplicate: bool,
     /// Accepts as many frames as fit, and at least one, instead of all or none.
     pub partial_ok: bool,
+    /// Travels beside the first payload; see [`crate::Delivery::mark`].
+    pub mark: Option<[u8; MARK_BYTES]>,
 }
 
 /// A local program that is attached as a source.
@@ -68,6 +70,7 @@ pub(crate) struct LocalSource {
 
 /// The validated arguments of `send`.
 pub(crate) struct Batch<'a> {
+    /// The payloads. The first one ends with the mark of `options`.
     pub(crate) frames: &'a [Bytes],
     pub(crate) options: SendOptions,
     /// Whether the first frame continues a message.
@@ -87,6 +90,7 @@ impl Batch<'_> {
             | flag(self.options.duplicate, FLAG_DUPLICATE)
             | flag(index == 0 && self.continues, FLAG_CONTINUED)
             | flag(index > 0 || self.is_midstream, FLAG_MIDSTREAM)
+            | flag(index == 0 && self.options.mark.is_some(), FLAG_MARKED)
             | flag(self.is_sealed, FLAG_SEALED)
     }
 }

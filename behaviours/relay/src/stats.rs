@@ -53,7 +53,7 @@ pub struct FlowProgress {
     /// Complete class: highest sequence number acknowledged by all sinks of the overlay.
     pub stable: u64,
     /// Complete class: the last frame that counted as acknowledged without a receiver at or below
-    /// this node, because that one was left behind. 0 if there is none.
+    /// this node, because that one was left behind and has not caught up. 0 if there is none.
     pub left_behind: u64,
 }
 

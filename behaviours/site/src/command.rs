@@ -162,6 +162,8 @@ pub struct AttachOptions {
     pub last: u32,
     /// For sinks: see [`opus_relay::SinkStart::whole`].
     pub whole: bool,
+    /// For the sinks of a single source: see [`opus_relay::SinkStart::confirms`].
+    pub confirms: bool,
     /// The name in member lists: at most [`NAME_BYTES_MAX`] bytes, without control characters.
     pub name: Option<String>,
     /// For senders: wait until the application has no source, instead of being refused as busy.

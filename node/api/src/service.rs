@@ -273,6 +273,9 @@ async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
         Request::AppDetach(params, reply) => {
             reply.end(attach::detach(ctx, atts, conn, params.att).await);
         }
+        Request::FramesConfirm(params, reply) => {
+            reply.end(frames::confirm(ctx, atts, conn, params.att));
+        }
         Request::FramesRecv(params, sink) => frames::recv(ctx, atts, conn, &params, sink).await,
         Request::LeaseWatch(params, sink) => leases::watch(ctx, atts, conn, params.att, sink).await,
         Request::OverlayList(_, reply) => reply.end(overlays::list(ctx).await),

@@ -130,7 +130,8 @@ deadline_ms = 1000  # older frames are dropped, if reliability is below 1.0
 # Slow, late and returning receivers. At reliability 1.0, these values are the defaults.
 # [delivery]
 # behind = "wait"  # "wait" for the slowest receiver (files), or "skip" it (public feeds, logs)
-# patience_ms = 2000  # wait for a receiver that reads nothing, then continue without it
+# patience_ms = 2000  # wait for a receiver that is gone, then continue without it
+# stall_ms = 60000  # the same for one that reads nothing; patience_ms if only that is set
 # keep_kib = 8192  # latest frames, kept for late and returning receivers; 0 below reliability 1.0
 # keep_s = 60  # how long they are kept, even after the sender has ended
 

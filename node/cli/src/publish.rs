@@ -2,7 +2,7 @@
 //!
 //! Input leaves as soon as it is read, and the last frame is marked as the end of the stream. If
 //! that frame has left before the input ends, an empty frame marks the end instead. In a complete
-//! application, every sink that is still joined has all frames at the exit, or the command warns.
+//! application, the command succeeds only if no receiver was left behind or has failed.
 //!
 //! Without `--lines`, a regular file is declared to the node with its length, so that receivers
 //! fetch it from each other at their own pace. Other input follows the tree.
@@ -13,8 +13,13 @@ mod file;
 mod input;
 mod outgoing;
 mod report;
+mod verdict;
 
-use std::{collections::BTreeSet, path::PathBuf, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    time::Duration,
+};
 
 use clap::Args;
 use opus_apps::{AppKind, Spec};
@@ -32,13 +37,16 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use self::{credentials::Credentials, input::Source, outgoing::Outgoing, report::SendReport};
+use self::{
+    credentials::Credentials, input::Source, outgoing::Outgoing, report::SendReport, verdict::judge,
+};
 use super::{
     args::Global,
     audience::AudienceArgs,
     connect::{has_many_senders, spec_of},
     exit::{Exit, Failure},
-    output::{Output, duration, note, warn},
+    naming,
+    output::{Output, duration, note, print_error, warn},
     progress::ProgressStyle,
     session::SessionArgs,
     slowed,
@@ -60,9 +68,9 @@ pub(super) struct PublishArgs {
     /// Send this file instead of standard input
     #[arg(long, value_name = "FILE")]
     pub(super) file: Option<PathBuf>,
-    /// Wait until N sinks have joined
-    #[arg(long, value_name = "N", default_value_t = 0)]
-    pub(super) sinks: u64,
+    /// Wait until N sinks have joined [default: 1 for a file, otherwise 0]
+    #[arg(long, value_name = "N")]
+    pub(super) sinks: Option<u64>,
     /// Timeout for --sinks, in seconds
     #[arg(long, value_name = "S", default_value_t = 60)]
     pub(super) wait: u64,
@@ -80,6 +88,12 @@ pub(super) struct PublishArgs {
     session: SessionArgs,
 }
 
+impl PublishArgs {
+    fn sinks(&self) -> u64 {
+        self.sinks.unwrap_or(0)
+    }
+}
+
 /// Sends the input, waits until it has arrived, and prints a summary.
 pub(super) async fn publish(
     global: &Global,
@@ -87,6 +101,12 @@ pub(super) async fn publish(
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let source = Source::open(args.file.as_deref()).await?;
+    let is_file = source.is_regular() && !args.lines;
+    let sinks = args.sinks.or(is_file.then_some(1));
+    let args = &PublishArgs {
+        sinks,
+        ..args.clone()
+    };
     let style = ProgressStyle::detect(output.is_json() || source.is_terminal());
     let client = args.session.connect(global, RETRY_TIMEOUT).await?;
     client.set_patience(args.session.duration());
@@ -107,14 +127,18 @@ pub(super) async fn publish(
         app: args.app.clone(),
         ..Summary::default()
     };
+    let mut verdict = Ok(());
     if let Some(mut sender) = sender {
         let spec = spec_of(&client, &sender.attached().app).await;
+        if is_file {
+            check_carries_files(spec.as_ref(), &sender.attached().app)?;
+        }
         prepare(&mut sender, &mut input, spec.as_ref(), args);
         summary.sinks = wait_for_sinks(&client, &mut sender, args).await?;
         let started = Instant::now();
         summary.app.clone_from(&sender.attached().app);
         let (files, reports) = watch::channel(Vec::new());
-        let delivery = spec.and_then(|spec| spec.delivery);
+        let delivery = spec.as_ref().and_then(|spec| spec.delivery);
         let report = SendReport::new(reports, style, input.bytes(), delivery);
         tokio::select! {
             sent = send_all(&client, &mut sender, &mut input, report, args) => sent?,
@@ -125,17 +149,22 @@ pub(super) async fn publish(
         }
         summary.ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         summary.totals = sender.totals();
+        summary.receivers = sender.receivers();
         sender.detach().await;
-    }
-    if summary.totals.left_behind {
-        warn(
-            "a receiver has not confirmed all frames in time, and catches up or reports a gap; \
-             to wait longer, raise patience_ms in the spec's [delivery]",
-        );
+
+        // Receivers of messages may leave when they have enough, and so may those of a group.
+        let is_counted = |spec: Spec| spec.class() == Class::Complete && !spec.has_many_senders();
+        let is_counted = spec.is_some_and(is_counted) && !args.lines;
+        let required = if is_counted { args.sinks() } else { 0 };
+        verdict = judge(&summary.receivers, summary.totals.left_behind, required);
     }
     summary.skipped = input.skipped();
     summary.print(output)?;
-    Ok(if summary.skipped > 0 {
+    if let Err(failure) = &verdict {
+        naming::learn(&client).await;
+        print_error(&failure.to_string());
+    }
+    Ok(if summary.skipped > 0 || verdict.is_err() {
         Exit::Failed
     } else {
         Exit::Done
@@ -174,14 +203,24 @@ async fn restricted_app(client: &Client, args: &PublishArgs) -> Result<String, F
     Ok(args.app.clone())
 }
 
+/// Errors: the application drops frames, so it would deliver a file with holes.
+fn check_carries_files(spec: Option<&Spec>, app: &str) -> Result<(), Failure> {
+    if spec.is_none_or(|spec| spec.class() == Class::Complete) {
+        return Ok(());
+    }
+
+    let message = format!("{app} drops late frames, so it cannot carry a file; nothing was sent");
+    Err(Failure::failed(message).help("use a feed with reliability = 1.0, or `opus-node send`"))
+}
+
 /// Adapts the batches to the application, and declares a file.
 fn prepare(sender: &mut Sender, input: &mut Outgoing, spec: Option<&Spec>, args: &PublishArgs) {
     let is_complete = spec.is_some_and(|spec| spec.class() == Class::Complete);
 
     match input {
         Outgoing::File(file) => {
-            file.has_full_frames = is_complete;
             sender.begin_file(file.bytes());
+            sender.await_receivers(args.sinks(), Duration::from_secs(args.wait));
         }
         // Nothing slows down a timed source, and batches of short lines would overflow the queues
         // on their way. One call for each line paces them.
@@ -255,16 +294,19 @@ async fn resume(
     args: &PublishArgs,
 ) -> Result<(), CallError> {
     let mut count = 0;
-    let rejoined = count_sinks(client, sender.attached(), args.sinks, &mut count);
+    let rejoined = count_sinks(client, sender.attached(), args.sinks(), &mut count);
     let limit = REJOIN_TIMEOUT.min(Duration::from_secs(args.wait));
     match timeout(limit, rejoined).await {
         Ok(rejoined) => rejoined?,
-        Err(_) => warn(&format!("continuing with {count} of {} sinks", args.sinks)),
+        Err(_) => warn(&format!(
+            "continuing with {count} of {} sinks",
+            args.sinks()
+        )),
     }
 
     // Warn first: resending can take seconds, or break off after some frames have left.
     if !sender.is_settled() {
-        warn("attached again; unconfirmed frames are resent and may arrive twice");
+        warn("attached again; unconfirmed frames are resent");
     }
     input.resend(sender).await
 }
@@ -277,7 +319,8 @@ async fn wait_for_sinks(
 ) -> Result<u64, Failure> {
     let mut count = 0;
     let joined = async {
-        while let Err(error) = count_sinks(client, sender.attached(), args.sinks, &mut count).await
+        while let Err(error) =
+            count_sinks(client, sender.attached(), args.sinks(), &mut count).await
         {
             sender.reattach(error).await?;
         }
@@ -286,7 +329,8 @@ async fn wait_for_sinks(
     let Ok(joined) = timeout(Duration::from_secs(args.wait), joined).await else {
         let message = format!(
             "{count} of {} sinks joined within {} s",
-            args.sinks, args.wait
+            args.sinks(),
+            args.wait
         );
         return Err(Failure::new(Exit::TimedOut, message).help("opus-node subscribe APP"));
     };
@@ -331,6 +375,8 @@ struct Summary {
     app: String,
     totals: SendTotals,
     sinks: u64,
+    /// See [`Sender::receivers`].
+    receivers: BTreeMap<String, bool>,
     /// Lines that were too long.
     skipped: u64,
     ms: u64,
@@ -340,11 +386,13 @@ struct Summary {
 impl Summary {
     fn print(&self, output: &mut Output) -> std::io::Result<()> {
         let Self { app, totals, .. } = self;
+        let receivers = self.receivers.iter();
+        let receivers = receivers.map(|(node, whole)| json!({"node": node, "whole": whole}));
         let mut document = json!({
             "app": app, "frames": totals.frames, "bytes": totals.bytes, "seq": totals.first,
             "last_seq": totals.last, "sinks": self.sinks, "ms": self.ms, "resent": totals.resent,
             "skipped": self.skipped,
-            "left_behind": totals.left_behind,
+            "left_behind": totals.left_behind, "receivers": receivers.collect::<Vec<_>>(),
         });
         if let Some(key) = self.limited_by.as_deref() {
             document["limited_by"] = key.into();

@@ -32,9 +32,10 @@ pub(super) fn show_tables(to: &mut dyn Write, view: &AppView) -> io::Result<()> 
     if let Some(delivery) = &spec.delivery {
         writeln!(
             to,
-            "  delivery behind {}, patience {} ms, keep {} KiB for {} s{}",
+            "  delivery behind {}, patience {} ms, stall {} ms, keep {} KiB for {} s{}",
             delivery.behind.name(),
             delivery.patience_ms,
+            delivery.stall().as_millis(),
             delivery.keep_kib,
             delivery.keep_s,
             if delivery.signed { ", signed" } else { "" }

@@ -97,10 +97,28 @@ pub(super) async fn deploy(
             .is_some_and(|present| new.spec.repeats(present))
         {
             components::upload_program(&client, args, &signed).await?;
-            return report_repeated(&new, output);
+            let role = new.spec.sending_role();
+            let why = format!(
+                "it is unchanged, so any member may {role}; `opus-node app access` changes that"
+            );
+            return report_repeated(&new, &why, output);
         }
 
-        let spec = complete(&client, args, &new, present, owner.is_some()).await?;
+        let spec = complete(&client, args, &new, present.clone(), owner.is_some()).await?;
+        if let Some(present) = present.filter(|old| spec != *old && spec.is_same_but_for_stall(old))
+        {
+            components::upload_program(&client, args, &signed).await?;
+            if !args.dry_run
+                && let Some(owner) = owner
+            {
+                store_permit(&client, &owner, &OwnedApp { app, spec: present }).await?;
+            }
+            return report_repeated(
+                &new,
+                "it is unchanged; a higher version gets stall_ms",
+                output,
+            );
+        }
         if let Some(owner) = &owner
             && spec != new.spec
         {
@@ -135,16 +153,14 @@ pub(super) async fn deploy(
 }
 
 /// An existing spec keeps its meaning, even though its file now gets other defaults.
-fn report_repeated(new: &App, output: &mut Output) -> Result<Exit, Failure> {
-    let (app, version, role) = (&new.app, new.spec.version, new.spec.sending_role());
-    let why =
-        format!("it is unchanged, so any member may {role}; `opus-node app access` changes that");
+fn report_repeated(new: &App, why: &str, output: &mut Output) -> Result<Exit, Failure> {
+    let (app, version) = (&new.app, new.spec.version);
     let quote = Quote {
         admitted: true,
         slots: 0.0,
         price: 0.0,
         served: 1.0,
-        why: Some(why.clone()),
+        why: Some(why.to_owned()),
     };
     let reply = Deployed {
         app: app.to_string(),

@@ -5,7 +5,7 @@
 //! has a single source and `--follow` is absent. After a restart of the node, it attaches again and
 //! resumes after the last frame. Missing frames are reported as a gap, which is a failure in a
 //! complete application or when writing to a file. However the command ends, it first writes all
-//! frames that it has received.
+//! frames that it has received. The source of a whole stream learns whether it was stored.
 
 mod download;
 mod sys;
@@ -14,16 +14,15 @@ mod writer;
 use std::{
     convert::Infallible,
     io::{self, IsTerminal},
-    path::PathBuf,
+    path::{Path, PathBuf},
     pin::pin,
     time::Duration,
 };
 
 use clap::Args;
 use opus_config::units;
-use opus_core::NodeId;
 use opus_ipc::{
-    client::{Client, Counts, Receiver},
+    client::{Client, Counts, Receiver, Warning},
     message::{As, NodeStatus},
 };
 use serde_json::json;
@@ -33,14 +32,14 @@ use tokio::{
 };
 
 use self::{
-    download::{FileDownload, abandonment},
-    writer::Writer,
+    download::FileDownload,
+    writer::{WriteMode, Writer},
 };
 use super::{
     args::Global,
     executor::{Signal, Signals, run_to_end},
     exit::{Exit, Failure},
-    output::{Output, duration, print_error},
+    output::{Output, duration, print_error, warn},
     progress::ProgressStyle,
     publish::credentials::Credentials,
     session::SessionArgs,
@@ -60,7 +59,7 @@ const SILENCE: Duration = Duration::from_secs(5);
 pub(super) struct SubscribeArgs {
     /// Application, as name or name.owner
     pub(super) app: String,
-    /// Write to this file instead of standard output
+    /// Write to this file; - is standard output, the default
     #[arg(long, value_name = "FILE")]
     pub(super) out: Option<PathBuf>,
     /// Keep the content of the --out file, and add to it
@@ -92,6 +91,21 @@ impl SubscribeArgs {
     const fn needs_whole_stream(&self) -> bool {
         !self.lines && !self.follow && self.last.is_none() && self.count.is_none()
     }
+
+    const fn write_mode(&self) -> WriteMode {
+        if self.append {
+            WriteMode::Append
+        } else if self.lines || self.follow {
+            WriteMode::Overwrite
+        } else {
+            WriteMode::Replace
+        }
+    }
+
+    /// The file of `--out`. `None`: standard output.
+    fn file(&self) -> Option<&Path> {
+        self.out.as_deref().filter(|path| path.as_os_str() != "-")
+    }
 }
 
 /// Receives until the end of the stream or a signal, and prints a summary.
@@ -102,54 +116,67 @@ pub(super) fn subscribe(
 ) -> Result<Exit, Failure> {
     run_to_end(async {
         let mut signals = Signals::fatal()?;
-        let writer = Writer::start(args.out.as_deref(), args.append, args.lines)?;
+        let writer = Writer::start(args.file(), args.write_mode(), args.lines)?;
         let (client, mut receiver) = tokio::select! {
             attached = attach(global, args) => attached?,
             signal = signals.next() => return exit_after(signal, args),
         };
         let started = Instant::now();
-        let shares_terminal = args.out.is_none() && io::stdout().is_terminal();
-        let style = ProgressStyle::detect(output.is_json() || shares_terminal);
-        let mut download = FileDownload::new(client.clone(), receiver.app(), args.flow, style);
-        let mut stopped_by = receive(
+        let shares_terminal = args.file().is_none() && io::stdout().is_terminal();
+        let download = FileDownload {
+            client: client.clone(),
+            app: receiver.app().to_owned(),
+            flow: args.flow,
+            style: ProgressStyle::detect(output.is_json() || shares_terminal),
+        };
+        let stopped_by = receive(
             &client,
             &mut receiver,
             &writer,
-            &mut download,
+            &download,
             &mut signals,
             args,
         )
         .await;
 
-        // The node forgets a file some time after its end, and the sync of a large one is slow.
-        let mut verified = Ok(());
-        let may_be_file = args.needs_whole_stream() && receiver.is_complete();
-        if may_be_file && receiver.counts().ended && receiver.counts().gaps == 0 {
-            tokio::select! {
-                result = download.verify(receiver.counts()) => verified = result,
-                signal = signals.next() => stopped_by = stopped_by.map(|_| Some(signal)),
-            }
-        }
-
-        let is_stopping = matches!(stopped_by, Ok(Some(_)));
-        writer.finish(is_stopping, &mut signals).await?;
-        let stopped_by = stopped_by?;
         // After `--count` frames, the rest of the stream does not matter.
-        if args.count != Some(receiver.counts().frames)
+        let is_counted = args.count == Some(receiver.counts().frames);
+        if !is_counted
+            && stopped_by.is_ok()
             && let Some(warning) = receiver.finish()
         {
             print_error(&warning.to_string());
         }
-        if let Err(failure) = &verified {
-            print_error(&failure.to_string());
+        let is_damaged = is_damaged(&receiver, args);
+        let is_whole = matches!(stopped_by, Ok(None)) && !is_damaged;
+
+        let is_stopping = matches!(stopped_by, Ok(Some(_)));
+        writer.finish(is_whole, is_stopping, &mut signals).await?;
+        let stopped_by = stopped_by?;
+        let (app, counts) = (receiver.app().to_owned(), *receiver.counts());
+        if is_whole && args.needs_whole_stream() {
+            confirm(receiver, &mut signals).await;
         }
+
         let ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        print_summary(receiver.app(), receiver.counts(), ms, args, output)?;
-        if verified.is_err() || is_damaged(&receiver, args) {
+        print_summary(&app, &counts, ms, args, output)?;
+        if is_damaged {
             return Ok(Exit::Failed);
         }
         stopped_by.map_or(Ok(Exit::Done), |signal| exit_after(signal, args))
     })
+}
+
+/// Passes the verdict to the source. The output is whole in any case.
+async fn confirm(receiver: Receiver, signals: &mut Signals) {
+    tokio::select! {
+        confirmed = receiver.confirm() => {
+            if let Err(error) = confirmed {
+                warn(&format!("the source does not learn that the stream is whole: {error}"));
+            }
+        }
+        _ = signals.next() => {}
+    }
 }
 
 async fn attach(global: &Global, args: &SubscribeArgs) -> Result<(Client, Receiver), Failure> {
@@ -162,6 +189,7 @@ async fn attach(global: &Global, args: &SubscribeArgs) -> Result<(Client, Receiv
     let mut params = credentials.params(&client, &args.app, As::Sink).await?;
     params.last = args.last.filter(|&last| last > 0);
     params.whole = args.needs_whole_stream();
+    params.confirms = params.whole && args.flow == 0;
     let receiver = Receiver::attach(client.clone(), params, args.flow).await?;
     Ok((client, receiver))
 }
@@ -172,7 +200,7 @@ async fn receive(
     client: &Client,
     receiver: &mut Receiver,
     writer: &Writer,
-    download: &mut FileDownload,
+    download: &FileDownload,
     signals: &mut Signals,
     args: &SubscribeArgs,
 ) -> Result<Option<Signal>, Failure> {
@@ -180,15 +208,7 @@ async fn receive(
         return Ok(None);
     }
     let (activity, mut activities) = watch::channel(Counts::default());
-    let (source, is_abandoned) = (download.source.clone(), download.is_abandoned.clone());
-    let mut receiving = pin!(write_all(
-        receiver,
-        writer,
-        &activity,
-        &source,
-        &is_abandoned,
-        args
-    ));
+    let mut receiving = pin!(write_all(receiver, writer, &activity, args));
     let is_file = args.needs_whole_stream();
     let signal = tokio::select! {
         done = &mut receiving => return done.map(|()| None),
@@ -212,18 +232,11 @@ async fn write_all(
     receiver: &mut Receiver,
     writer: &Writer,
     activity: &watch::Sender<Counts>,
-    source: &watch::Sender<Option<NodeId>>,
-    is_abandoned: &watch::Sender<bool>,
     args: &SubscribeArgs,
 ) -> Result<(), Failure> {
     loop {
         let is_first = receiver.counts().frames == 0 && receiver.counts().gaps == 0;
-        // The patience runs only while no frame waits, so a slow reader does not use it up.
-        let arrival = tokio::select! {
-            biased;
-            arrival = receiver.next() => arrival?,
-            failure = abandonment(is_abandoned, args.session.duration()) => return Err(failure),
-        };
+        let arrival = receiver.next().await?;
         if is_first && receiver.counts().gaps > 0 && args.needs_whole_stream() {
             let failure = Failure::failed("the stream had begun, so its start is missing");
             print_error(
@@ -233,10 +246,8 @@ async fn write_all(
             );
         }
         for warning in &arrival.warnings {
+            check_goes_on(*warning, receiver, args)?;
             print_error(&warning.to_string());
-        }
-        if let Some(message) = &arrival.message {
-            source.send_replace(Some(message.src));
         }
         if arrival.message.is_some() || arrival.is_end {
             writer.write(arrival.message.map(|it| it.data)).await;
@@ -248,6 +259,27 @@ async fn write_all(
             return Ok(());
         }
     }
+}
+
+/// Errors: the stream that the command waits for will not reach its end.
+fn check_goes_on(
+    warning: Warning,
+    receiver: &Receiver,
+    args: &SubscribeArgs,
+) -> Result<(), Failure> {
+    if warning == Warning::SourceGone && !args.follow {
+        let seconds = args.session.duration().as_secs();
+        let message = format!("{warning}, and has not returned in {seconds} s");
+        return Err(Failure::failed(message).help("send it again, or raise --patience"));
+    }
+
+    let is_one_file =
+        args.needs_whole_stream() && receiver.is_complete() && !receiver.has_many_senders();
+    if is_one_file && matches!(warning, Warning::Abandoned(_)) {
+        let message = "the source broke off and began again, so the first stream is incomplete";
+        return Err(Failure::failed(message).help("start subscribe again, and then publish"));
+    }
+    Ok(())
 }
 
 /// While nothing arrives, reports once if the node cannot join an overlay.
@@ -282,19 +314,25 @@ fn exit_after(signal: Signal, args: &SubscribeArgs) -> Result<Exit, Failure> {
     }
 }
 
-/// Whether promised data is missing, or a file may lack data or contain it twice. With `--follow`,
-/// a new source is expected, and only a byte stream suffers from repeated frames.
+/// Whether promised data is missing, or a file may lack data or contain it twice. With `--follow`
+/// and in a group, new sources are expected, and only a byte stream suffers from repeated frames.
 fn is_damaged(receiver: &Receiver, args: &SubscribeArgs) -> bool {
     let counts = receiver.counts();
-    if args.out.is_none() {
-        return counts.gaps > 0 && receiver.is_complete();
+    if args.file().is_none() && !receiver.is_complete() {
+        return false;
     }
+
+    let is_one_stream = !args.follow && !receiver.has_many_senders();
+    let is_stored = args.file().is_some() || args.needs_whole_stream();
     let is_repeated = if args.follow {
         counts.duplicates > 0 && !args.lines
     } else {
         counts.restarts > 0
     };
-    counts.gaps > 0 || is_repeated
+    counts.gaps > 0
+        || counts.mismatches > 0
+        || (is_one_stream && counts.abandoned > 0)
+        || (is_stored && is_repeated)
 }
 
 /// Prints the summary; on standard error if the payloads use standard output.
@@ -325,7 +363,7 @@ fn print_summary(
         String::new()
     };
     let text = format!("{app}: received {frames} frames, {size}, in {time}{lost}");
-    if args.out.is_some() {
+    if args.file().is_some() {
         output.result(&document, |to| writeln!(to, "{text}"))?;
     } else if output.is_json() {
         print_error(&document.to_string());

@@ -4,7 +4,12 @@ pub(crate) mod stdio;
 pub(crate) mod terminal;
 
 pub(crate) use std::os::fd::AsFd;
-use std::{fs, io, net::UdpSocket, path::Path};
+use std::{
+    fs, io,
+    net::UdpSocket,
+    os::unix::fs::{MetadataExt, fchown},
+    path::Path,
+};
 
 use rustix::{
     fs::{Access, Mode, access},
@@ -24,6 +29,24 @@ pub(crate) fn is_ignored(signal: Signal) -> Option<bool> {
 /// Errors: this process may not write to `path`.
 pub(crate) fn check_writable(path: &Path) -> io::Result<()> {
     Ok(access(path, Access::WRITE_OK)?)
+}
+
+/// Whether a file may have been written between two descriptions of it. A writer can set the time
+/// of modification back, but not that of the inode, which a new or removed link changes too.
+pub(crate) fn is_rewritten(before: &fs::Metadata, after: &fs::Metadata) -> bool {
+    let changed = |file: &fs::Metadata| (file.ctime(), file.ctime_nsec());
+    before.modified().ok() != after.modified().ok()
+        || (changed(before) != changed(after) && before.nlink() == after.nlink())
+}
+
+/// Gives `file` the permissions of the file that it replaces, and its owner and group if it may.
+pub(crate) fn inherit_access(file: &fs::File, old: &fs::Metadata) -> io::Result<()> {
+    let has_group = fchown(file, None, Some(old.gid())).is_ok();
+    drop(fchown(file, Some(old.uid()), None));
+
+    // Another group must not gain the rights of the old one.
+    let mode = old.mode() & if has_group { 0o777 } else { 0o707 };
+    file.set_permissions(opus_keys::sys::permissions(mode))
 }
 
 pub(crate) fn let_all_read_new_files() {

@@ -174,6 +174,7 @@ async fn send(client: &Client) -> Result<Duration, Failure> {
                     seq: None,
                     more: false,
                     again: false,
+                    mark: None,
                 };
                 client.call(&send).await?;
             }

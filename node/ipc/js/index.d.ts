@@ -113,7 +113,10 @@ export interface Publisher extends Attachment {
     data: string | ArrayBuffer | ArrayBufferView,
     options?: { to?: Member | Uint8Array | string },
   ): Promise<void>;
-  /** Waits until all receivers of a complete application have the messages sent so far. */
+  /**
+   * Waits until all receivers of a complete application have the messages sent so far. Rejects with
+   * the code `slow_consumer` if one was left behind since the last flush.
+   */
   flush(): Promise<void>;
 }
 

@@ -24,6 +24,7 @@ mod send;
 mod sender;
 mod spec;
 mod state;
+mod stream;
 mod tracker;
 
 use std::{
@@ -50,6 +51,7 @@ pub use self::{
     retry::retry,
     send::SendOptions,
     sender::{SendTotals, Sender},
+    stream::Mismatch,
     tracker::{Arrival, Counts, Warning},
 };
 use self::{

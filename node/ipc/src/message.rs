@@ -29,6 +29,7 @@ pub mod replicas;
 pub mod route;
 pub mod shares;
 pub mod state;
+pub mod stream;
 pub mod survey;
 pub mod transfers;
 pub mod url;

@@ -16,7 +16,7 @@ pub const FEATURES: &[&str] = &[
     "last", "flush", "resume", "seq", "members", "to", "more", "keep", "standby", "ports", "names",
     "tunnel", "permit", "routes", "gaps", "forward", "shares", "private", "network", "content",
     "survey", "relay", "refresh", "crowd", "state", "machines", "audiences", "logins",
-    "transfers",
+    "transfers", "streams",
 ];
 
 /// The normative schema, which `ipc.schema` returns.
@@ -83,6 +83,7 @@ macro_rules! for_each_method {
             AppDetach, "app.detach", Component, none, call, AppDetach => Empty;
             FramesSend, "frames.send", Component, none, call, FramesSend => Sent;
             FramesFlush, "frames.flush", Component, none, call, FramesFlush => Flushed;
+            FramesConfirm, "frames.confirm", Component, none, call, stream::FramesConfirm => Empty;
             FramesRecv, "frames.recv", Component, none, watch, FramesRecv => Frame;
             MembershipWatch, "membership.watch", Component, none, watch,
                 MembershipWatch => MemberEvent;

@@ -182,7 +182,7 @@ async fn crashed_or_hung_receiver_does_not_stop_the_others() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; only waits"]
 async fn first_standby_that_still_waits_becomes_the_source() {
-    let network = feed(2, "").await;
+    let network = feed(2, "stall_ms = 2000").await;
     let (source, sinks) = joined(&network).await;
     let busy = network.attach_with(1, &network.params(As::Source)).await;
     assert_eq!(code(&busy), Some(Code::Busy));

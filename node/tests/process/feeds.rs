@@ -5,6 +5,7 @@ mod ffmpeg;
 mod publish;
 mod restarts;
 mod subscribe;
+mod whole;
 
 use std::fs;
 

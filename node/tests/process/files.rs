@@ -13,7 +13,7 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use super::bench::{Bench, Node, PROGRAM, QUIC, ends};
+use super::bench::{Bench, Node, PROGRAM, QUIC, code, ends};
 
 /// The test file is the executable itself, truncated to this size.
 const FILE_BYTES_MAX: u64 = 40 << 20;
@@ -106,7 +106,10 @@ async fn graceful_departure_does_not_stall_the_transfer() {
     let pipe = pipe(&chain.bench);
     let leaving = chain.subscribe("b", "pipe-b");
     let receiving = chain.subscribe("c", "out-c");
-    let publishing = chain.publish();
+    let mut publisher = chain
+        .bench
+        .command("--socket a/s publish film --file file --sinks 2 --json");
+    let publishing = tokio::spawn(async move { publisher.output().await.unwrap() });
     let mut first = tokio::task::spawn_blocking(move || {
         let mut from = File::open(pipe).unwrap();
         from.read_exact(&mut vec![0; BEFORE_KILL_BYTES]).unwrap();
@@ -114,7 +117,9 @@ async fn graceful_departure_does_not_stall_the_transfer() {
     });
     let _from = ends("the first bytes", &mut first).await.unwrap();
     chain.nodes[1].stop().await;
-    let sent = ends("publish", publishing).await.unwrap();
+    let output = ends("publish", publishing).await.unwrap();
+    assert_eq!(code(&output), 1, "the departed receiver lacks the file");
+    let sent: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_whole(&ends("subscribe", receiving).await.unwrap(), &sent);
     assert_eq!(digest(&chain.bench.path("out-c")), digest(&chain.file));
     let log = chain.nodes[0].log();

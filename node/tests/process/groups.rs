@@ -103,7 +103,8 @@ async fn sender_beyond_64_is_refused_until_one_leaves() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn direct_messages_reach_only_their_member_in_order() {
-    let network = Network::start(3, "multi-sender", COMPLETE).await;
+    let tables = format!("{COMPLETE}[delivery]\nstall_ms = 2000\n");
+    let network = Network::start(3, "multi-sender", &tables).await;
     let peers = peers(&network, &[1, 1, 2, 2, 0]).await;
     let sender = &peers[0];
     let before = sender.send(numbered(100, 8)).await.seq;

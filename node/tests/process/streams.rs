@@ -107,7 +107,9 @@ impl Service for MockService {
             }]),
             Request::NodeEvents(_, sink) => drop(tokio::spawn(stream_events(sink))),
             Request::AppAttach(params, reply) => reply.ok(&self.0.attach(&params)),
-            Request::AppDetach(_, reply) | Request::BeginFile(_, reply) => reply.ok(&Empty {}),
+            Request::AppDetach(_, reply)
+            | Request::BeginFile(_, reply)
+            | Request::FramesConfirm(_, reply) => reply.ok(&Empty {}),
             Request::FramesFlush(_, reply) => reply.ok(&Flushed::default()),
             Request::CrowdShow(_, reply) => reply.ok(&CrowdView::default()),
             Request::NodeConfigCheck(_, reply) => reply.ok(&Vec::new()),
@@ -269,7 +271,7 @@ async fn file_arrives_unchanged() {
     let receiving = [1, 2].map(|n| bench.start(&format!("subscribe x --out out{n}")));
     let sent = bench.run("publish x --file in --sinks 2").await;
     assert_eq!(code(&sent), 0, "{sent:?}");
-    let frames = file.len().div_ceil(48 << 10);
+    let frames = file.len().div_ceil(64 << 10);
     let sent = json(&sent);
     assert_eq!(sent["frames"], frames);
     assert_eq!(sent["sinks"], 2);

@@ -22,6 +22,7 @@ const TOP: &[&str] = &[
 const DELIVERY: &[&str] = &[
     "behind",
     "patience_ms",
+    "stall_ms",
     "keep_kib",
     "keep_s",
     "sender_copies",

@@ -57,7 +57,9 @@ fn normalize_value(key: &str, value: &Value) -> Value {
         "version" | "serial" | "floor" | "slots" | "tier" | "sender_copies" => {
             whole(value, &[], 1.0)
         }
-        "latency_ms" | "deadline_ms" | "drain_ms" | "patience_ms" => whole(value, TIME_UNITS, 1.0),
+        "latency_ms" | "deadline_ms" | "drain_ms" | "patience_ms" | "stall_ms" => {
+            whole(value, TIME_UNITS, 1.0)
+        }
         "keep_s" => whole(value, TIME_UNITS, 1e3),
         "keep_kib" => whole(value, SIZE_UNITS, 1_024.0),
         "reliability" => value.as_str().and_then(fraction).map(Value::Float),

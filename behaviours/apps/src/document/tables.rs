@@ -19,6 +19,8 @@ use crate::{
 pub(super) struct DeliveryTable {
     behind: Option<String>,
     patience_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stall_ms: Option<u64>,
     keep_kib: Option<u64>,
     keep_s: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -58,9 +60,15 @@ impl DeliveryTable {
             Some(_) => return Err(SpecError::field("delivery.behind", "must be wait or skip")),
         };
         let patience_ms = narrow("delivery.patience_ms", self.patience_ms)?;
+        let mut stall_ms = narrow("delivery.stall_ms", self.stall_ms)?;
+        // A stated patience covers both waits, and every signed table states it.
+        if patience_ms.is_none() && behind == Behind::Wait {
+            stall_ms = stall_ms.or(defaults.stall_ms);
+        }
         Ok(Delivery {
             behind,
             patience_ms: patience_ms.unwrap_or(defaults.patience_ms),
+            stall_ms,
             keep_kib: narrow("delivery.keep_kib", self.keep_kib)?.unwrap_or(defaults.keep_kib),
             keep_s: narrow("delivery.keep_s", self.keep_s)?.unwrap_or(defaults.keep_s),
             // The range check rejects a saturated value.
@@ -77,6 +85,7 @@ impl From<Delivery> for DeliveryTable {
         Self {
             behind: Some(delivery.behind.name().to_owned()),
             patience_ms: Some(delivery.patience_ms.into()),
+            stall_ms: delivery.stall_ms.map(u64::from),
             keep_kib: Some(delivery.keep_kib.into()),
             keep_s: Some(delivery.keep_s.into()),
             sender_copies: delivery.sender_copies.map(u64::from),

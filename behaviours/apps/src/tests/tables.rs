@@ -27,14 +27,15 @@ fn pasted_characters_are_named_with_their_line() {
 
 #[test]
 fn tables_survive_signing() {
-    let tables = "[delivery]\nbehind = \"skip\"\npatience_ms = 5\nkeep_kib = 6\nkeep_s = 7\n\
-                  sender_copies = 2\nsigned = true\n\
+    let tables = "[delivery]\nbehind = \"skip\"\npatience_ms = 5\nstall_ms = 8\nkeep_kib = 6\n\
+                  keep_s = 7\nsender_copies = 2\nsigned = true\n\
                   [access]\nsend = \"owner\"\nreceive = \"owner\"\nserial = 9";
     let signed = SignedApp::sign(&spec("multicast", tables), "main", &SECRET).unwrap();
     let spec = signed.verify("main").unwrap().spec;
     let delivery = Delivery {
         behind: Behind::Skip,
         patience_ms: 5,
+        stall_ms: Some(8),
         keep_kib: 6,
         keep_s: 7,
         sender_copies: Some(2),
@@ -52,6 +53,25 @@ fn only_complete_applications_keep_frames_by_default() {
         delivery.unwrap().keep_bytes()
     };
     assert_eq!((kept(COMPLETE), kept("")), (8 << 20, 0));
+}
+
+#[test]
+fn stalled_receiver_gets_a_minute_unless_the_table_differs() {
+    for (table, stall_ms, patience_ms) in [
+        ("", 60_000, 2_000),
+        ("[delivery]\nkeep_s = 5", 60_000, 2_000),
+        ("[delivery]\npatience_ms = 2000", 2_000, 2_000),
+        ("[delivery]\nbehind = \"skip\"", 2_000, 2_000),
+        ("[delivery]\nstall_ms = \"9 s\"", 9_000, 2_000),
+    ] {
+        let mut new = spec("multicast", &format!("{COMPLETE}\n{table}"));
+        new.add_default_delivery();
+        let signed = SignedApp::sign(&new, "main", &SECRET).unwrap();
+
+        let delivery = signed.verify("main").unwrap().spec.delivery.unwrap();
+        let waits = [delivery.stall(), delivery.patience()].map(|wait| wait.as_millis());
+        assert_eq!(waits, [stall_ms, patience_ms], "{table}");
+    }
 }
 
 #[test]

@@ -223,11 +223,6 @@ impl Downstream {
         self.sync == SyncState::Cut || self.activity.is_stuck()
     }
 
-    /// Whether sinks may depend on this link. After a switch, the new parent accounts for them.
-    pub(super) fn has_receivers(&self) -> bool {
-        !self.moved && (self.sinks == Sinks::Some || !self.branches.is_empty())
-    }
-
     /// The branch's acknowledgement, raised to cover frames that the ring has already evicted.
     pub(super) fn acked(&self, ring_first: u64) -> u64 {
         if self.is_left_behind() {

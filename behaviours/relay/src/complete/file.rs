@@ -201,7 +201,7 @@ impl Complete {
     ) -> FrameResult {
         let (now, link) = (ctx.now, ctx.peers.get(from));
         let (from, content_bytes) = (link.id, piece::content(&frame).len());
-        let trailer = ctx.policy.trailer_bytes() + sealing::trailer_bytes(&frame);
+        let trailer = ctx.policy.trailer_bytes() + sealing::added_bytes(&frame);
         let Some(bytes) = content_bytes.checked_sub(trailer) else {
             return FrameResult::Dropped;
         };
@@ -382,6 +382,7 @@ impl Complete {
 
         let (mut file, earlier) = (SharedFile::new(ctx.now, first, bytes), Duration::ZERO);
         file.previous = self.window.last_sent.map(|at| SendTime { at, earlier });
+        self.await_receivers(0, ctx.now);
         self.replace_file(ctx, file);
         self.files.reserve_spool(&mut self.ring, ctx);
         self.queue_tops(ctx);

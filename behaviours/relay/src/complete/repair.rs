@@ -8,6 +8,7 @@ use super::{
     Complete, LastDigest, Role,
     activity::time_of,
     downstream::{Downstream, Presence, SyncState, is_overtaken},
+    file::SLOTS_MAX,
 };
 use crate::{
     command::FrameResult,
@@ -15,8 +16,8 @@ use crate::{
     context::{ControlHeader, Ctx, Timer},
     digest::{BRANCHES_MAX, Digest, Top, WORDS_MAX},
     header::{
-        FLAG_ACK_NOW, FLAG_COMPLETE, FLAG_DETACHED, FLAG_LEFT_BEHIND, FLAG_PREDECESSOR,
-        FLAG_STOPPED, FrameKind, Header, TAG_FIELD,
+        FLAG_ACK_NOW, FLAG_COMPLETE, FLAG_DETACHED, FLAG_PREDECESSOR, FLAG_STOPPED, FrameKind,
+        Header, TAG_FIELD,
     },
     peer::{PeerIndex, PendingControl},
     sink::LocalSink,
@@ -55,12 +56,6 @@ impl Complete {
         }
         self.window.opening.on_child(ctx.now);
         self.keep_orphans(ctx, index, digest);
-        if header.flags & FLAG_LEFT_BEHIND != 0 {
-            let last = digest
-                .ack
-                .min(self.ring.position().unwrap_or(0).saturating_sub(1));
-            self.stats.progress.left_behind = self.stats.progress.left_behind.max(last);
-        }
         let link = &mut self.links[index];
         let is_first = link.sync != SyncState::Confirmed;
         link.on_digest(ctx, &self.ring, digest, hop_received);
@@ -73,7 +68,21 @@ impl Complete {
         }
         self.mark_ready(ctx, index);
         self.release_holds();
-        if self.ring.position().is_none() && self.state() != self.last_digest {
+        // A child may be ahead in a file.
+        let lead = if self.is_source() {
+            0
+        } else {
+            SLOTS_MAX as u64
+        };
+        let end = self
+            .ring
+            .position()
+            .unwrap_or(u64::MAX)
+            .saturating_add(lead);
+        self.reports
+            .receipts
+            .on_digest(&digest.receipts, end, &self.links);
+        if self.ring.position().is_none() && self.state() != self.reports.last_digest {
             // The first frames wait for this request, so it cannot wait for the tick.
             self.queue_digests(ctx);
         }
@@ -125,12 +134,7 @@ impl Complete {
             // First, because the eviction may open the flow of a file, and end the searches.
             self.start_seeks(ctx);
             self.evict_stable(ctx);
-            let behind = ctx.config.complete.window_frames as u64 / 8;
-            for index in 0..self.links.len() {
-                if self.links[index].top.stable_sent.saturating_add(behind) <= self.stable {
-                    self.queue_top(ctx, index);
-                }
-            }
+            self.announce_stable(ctx);
         }
         self.set_detached(ctx, header.flags & FLAG_DETACHED != 0);
         self.start_seeks(ctx);
@@ -147,6 +151,18 @@ impl Complete {
         }
         ctx.arm_tick();
         FrameResult::Accepted
+    }
+
+    /// Sends tops for a stable position that has advanced, unless they can wait for the next tick.
+    pub(super) fn announce_stable(&mut self, ctx: &mut Ctx<'_>) {
+        let is_awaited = self.reports.receipts.set_stable(self.stable);
+        let behind = ctx.config.complete.window_frames as u64 / 8;
+        for index in 0..self.links.len() {
+            let sent = self.links[index].top.stable_sent;
+            if is_awaited || sent.saturating_add(behind) <= self.stable {
+                self.queue_top(ctx, index);
+            }
+        }
     }
 
     /// Records whether the source is out of reach. Once it is back, fetches the skipped frames that
@@ -170,7 +186,7 @@ impl Complete {
         self.queue_tops(ctx);
     }
 
-    fn digest(&self, ctx: &Ctx<'_>, up: PeerIndex) -> Digest {
+    fn digest(&mut self, ctx: &Ctx<'_>, up: PeerIndex) -> Digest {
         let position = self.ring.position();
         let mut words = Vec::new();
         if let (Some(position), Some(end)) = (position, self.ring.end()) {
@@ -202,6 +218,7 @@ impl Complete {
             credit: self.credit(ctx),
             words,
             branches: self.branches().collect(),
+            receipts: self.reports.receipts.take_unheard(),
         }
     }
 
@@ -236,22 +253,18 @@ impl Complete {
         else {
             return;
         };
+        self.record_omitted(ctx);
         let digest = self.digest(ctx, peer);
-        self.last_digest = self.state();
+        self.reports.last_digest = self.state();
         let up = &mut self.upstreams[index];
         up.digest_queued = false;
         up.is_limited = digest.credit.is_some();
         up.unanswered = up.unanswered.saturating_add(1);
         up.backoff_ticks = up.unanswered.min(BACKOFF_TICKS_MAX);
 
-        if self.omits_receiver() {
-            self.record_left_behind();
-        }
-        // Once those frames are stable, the flag has reached the source.
-        let is_partial = self.stats.progress.left_behind > self.stable;
         let control = ControlHeader {
             kind: FrameKind::Digest,
-            flags: FLAG_COMPLETE | if is_partial { FLAG_LEFT_BEHIND } else { 0 },
+            flags: FLAG_COMPLETE,
             seq: digest.position.unwrap_or(0),
         };
         ctx.write_control(peer, self.name.tag, control, &digest.encode(), out);
@@ -331,11 +344,11 @@ impl Complete {
     pub(crate) fn digest_if_due(&mut self, ctx: &mut Ctx<'_>) {
         ctx.arm_tick();
         let position = self.ring.position().unwrap_or(0);
-        let received = position.saturating_sub(self.last_digest.position.unwrap_or(0));
+        let received = position.saturating_sub(self.reports.last_digest.position.unwrap_or(0));
         let acked = self
             .acked()
             .unwrap_or(0)
-            .saturating_sub(self.last_digest.acked);
+            .saturating_sub(self.reports.last_digest.acked);
         let config = &ctx.config.complete;
         // Each digest costs a packet on every link up to the source. A relay passes on small steps,
         // because the delays of all levels would add up.
@@ -361,7 +374,7 @@ impl Complete {
         // Acknowledging a lone frame at once saves the top of the parent's next tick.
         let is_lone =
             acked > 0 && self.acked() == position.checked_sub(1) && self.is_lone(ctx, position - 1);
-        if (is_due && progress > 0) || is_lone {
+        if (is_due && progress > 0) || is_lone || self.reports.receipts.has_news() {
             self.queue_digests(ctx);
         } else if acked >= small.max(1) {
             // The source may be waiting with less than a window: it may be short of memory.
@@ -410,6 +423,7 @@ impl Complete {
         let mut busy = self.tick_gap(ctx, sinks);
         busy |= self.tick_awaited(ctx, sinks);
         busy |= self.tick_notices(ctx);
+        busy |= self.tick_confirmations(ctx);
         busy |= self.tick_file(ctx);
         let held = self.links.len();
         self.expire_holds(ctx);
@@ -490,7 +504,8 @@ impl Complete {
     }
 
     fn tick_up(&mut self, ctx: &mut Ctx<'_>) -> bool {
-        let changed = self.state() != self.last_digest || self.ring.has_gap();
+        let changed = self.state() != self.reports.last_digest || self.ring.has_gap();
+        let changed = changed || self.reports.receipts.has_news();
         let mut busy = false;
         let at = self.name.at;
         for up in &mut self.upstreams {

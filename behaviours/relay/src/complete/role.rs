@@ -6,7 +6,7 @@
 //! a separate hold covers these *orphans*.
 
 use bytes::Bytes;
-use opus_core::NodeId;
+use opus_core::{NodeId, Time};
 
 use super::{
     Complete, Role, SourceWindow, Upstream,
@@ -24,6 +24,7 @@ use crate::{
     flow::FlowId,
     header::{
         BODY_BYTES, DelayBound, FLAG_COMPLETE, FLAG_LAST, FRAME_MAX, LEFT_MAX, SEAL_BYTES, Sealer,
+        mark_bytes,
     },
     peer::{PeerIndex, PendingControl},
     policy::Behind,
@@ -100,6 +101,7 @@ impl Complete {
             } else {
                 sealer.seal(&header, &payload)
             };
+            let bytes = bytes - mark_bytes(&frame);
             self.window.bytes += frame.len();
             self.window.opening.on_sent(frame.len());
             self.stats.bytes += payload.len() as u64;
@@ -123,6 +125,9 @@ impl Complete {
             } else {
                 self.files.on_pushed(ctx, seq);
             }
+        }
+        if batch.options.last && fit == n {
+            self.reports.receipts.on_stream_end(self.last_frame());
         }
         self.stats.offered += fit as u64;
         self.stats.frames += fit as u64;
@@ -168,7 +173,7 @@ impl Complete {
 
     /// Advances the stable position at the source, and reopens the window.
     pub(crate) fn advance_stable(&mut self, ctx: &mut Ctx<'_>) {
-        let acked = self.acked().unwrap_or(0);
+        let acked = self.acked().unwrap_or(0).min(self.stable_max(ctx.now));
         if acked > self.stable {
             let from = self
                 .ring
@@ -187,9 +192,7 @@ impl Complete {
             }
             self.stable = acked;
             self.on_file_stable(ctx);
-            if self.omits_receiver() {
-                self.record_left_behind();
-            }
+            self.record_omitted(ctx);
             if self.ring.outstanding(acked) == 0 {
                 // This also forgets frames that were evicted before they became stable.
                 self.window.bytes = 0;
@@ -207,12 +210,7 @@ impl Complete {
                     seq: acked,
                 });
             }
-            let behind = ctx.config.complete.window_frames as u64 / 8;
-            for index in 0..self.links.len() {
-                if self.links[index].top.stable_sent.saturating_add(behind) <= acked {
-                    self.queue_top(ctx, index);
-                }
-            }
+            self.announce_stable(ctx);
         }
         self.evict_stable(ctx);
         if self.files.sends_ahead(self.role) {
@@ -468,31 +466,40 @@ impl Complete {
         let overlay = self.name.id.overlay;
         // The next tick would be too late.
         let soon = ctx.now + ctx.config.complete.digest_interval;
-        let mut has_lost_receivers = false;
-        self.links.retain(|link| {
-            let expired = link.held_until().is_some_and(|until| until < soon);
-            if expired && link.is_behind(&self.ring) && !link.is_left_behind() {
+        let is_expired =
+            |link: &mut Downstream| link.held_until().is_some_and(|until| until < soon);
+        for link in self.links.extract_if(.., is_expired).collect::<Vec<_>>() {
+            if link.is_behind(&self.ring) && !link.is_left_behind() {
                 let child = link.id;
                 ctx.out.emit(Event::SlowBranch { overlay, child });
-                has_lost_receivers |= link.has_receivers();
+                let last = self.last_frame();
+                self.reports.receipts.on_expired(&link, last, &self.links);
             }
-            !expired
-        });
-
-        if has_lost_receivers {
-            self.record_left_behind();
         }
     }
 
-    /// Records that a receiver may lack any of the frames so far.
-    pub(crate) fn record_left_behind(&mut self) {
-        let last = self.ring.position().unwrap_or(0).saturating_sub(1);
-        self.stats.progress.left_behind = self.stats.progress.left_behind.max(last);
+    /// Records the receivers that [`Complete::acked`] currently omits.
+    pub(super) fn record_omitted(&mut self, ctx: &Ctx<'_>) {
+        let last = self.last_frame();
+        self.reports
+            .receipts
+            .add_omitted(ctx.me, last, &self.links, &self.cursors);
     }
 
-    /// Whether [`Complete::acked`] currently omits a receiver.
-    pub(super) fn omits_receiver(&self) -> bool {
-        let is_omitted = |link: &Downstream| link.is_left_behind() && link.has_receivers();
-        self.links.iter().any(is_omitted) || self.cursors.iter().any(|sink| sink.is_left_behind)
+    /// See [`crate::Forward::await_receivers`].
+    pub(crate) fn await_receivers(&mut self, count: usize, until: Time) {
+        self.reports.receipts.await_receivers(count, until);
+    }
+
+    /// The last frame that may be stable while the source's file awaits receivers.
+    fn stable_max(&self, now: Time) -> u64 {
+        let file = self
+            .files
+            .latest
+            .as_ref()
+            .filter(|file| file.closed.is_none());
+        file.map_or(u64::MAX, |file| {
+            self.reports.receipts.stable_max(now, file.first)
+        })
     }
 }

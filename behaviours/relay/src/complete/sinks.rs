@@ -3,11 +3,14 @@
 
 use std::time::Duration;
 
+use opus_core::NodeId;
+
 use super::{
     Complete, READ_AHEAD, Role,
     activity::time_of,
-    cursor::Cursor,
+    cursor::{Cursor, SinkStream},
     file::SendTime,
+    receipts::HandedFrame,
     retention::space,
     seek::{Found, Seek},
 };
@@ -15,7 +18,7 @@ use crate::{
     command::{Delivery, Event, Notice},
     config,
     context::Ctx,
-    header::{DELIVERY_GAP, DELIVERY_LAST, FRAME_MAX, delivery_flags, is_midstream},
+    header::{DELIVERY_GAP, FRAME_MAX, delivery_flags, is_midstream, take_mark},
     replay::flags_without_end,
     segments::{Segments, incarnation, incarnation_start},
     sink::{
@@ -42,15 +45,23 @@ enum Outlook {
 impl Complete {
     /// Attaches a local sink.
     pub(crate) fn add_sink(&mut self, ctx: &mut Ctx<'_>, sink: &mut LocalSink) {
+        let id = self.name.id;
+        let is_skipped = |&(source, _): &(_, u64)| source == id.source && id.flow == 0;
+        let skipped = sink.starts.skipped.filter(is_skipped);
         let mut cursor = Cursor {
             att: sink.att,
+            stream: SinkStream {
+                confirms: sink.starts.confirms && id.flow == 0,
+                floor: skipped.map_or(0, |(_, last)| last + 1),
+                ..SinkStream::default()
+            },
             ..Cursor::default()
         };
         match sink.enter(&self.name) {
             FlowStart::Next => cursor.next = self.ring.head(),
             FlowStart::After(seq) => {
                 cursor.next = Some(self.resume_after(ctx, seq));
-                cursor.is_returning = true;
+                (cursor.is_returning, cursor.stream.is_whole) = (true, true);
             }
             FlowStart::Since { since, last } => {
                 // Only the current source has the overlay's latest messages.
@@ -148,13 +159,13 @@ impl Complete {
         for cursor in self
             .cursors
             .iter_mut()
-            .filter(|cursor| cursor.seek.is_some())
+            .filter(|cursor| cursor.seek.is_some() && cursor.stream.floor <= first)
         {
             let Some(since) = cursor.since.filter(is_owed) else {
                 continue;
             };
 
-            if may_be_owed_more(since) {
+            if may_be_owed_more(since) && cursor.stream.floor < first {
                 cursor
                     .seek
                     .iter_mut()
@@ -179,6 +190,7 @@ impl Complete {
         };
         let is_owed = |sent: SendTime| since.includes(ctx.now, sent.age(ctx.now));
         file.contains(seq)
+            && cursor.stream.floor < file.first
             && (file.previous.is_some_and(is_owed) || self.misses_predecessor(ctx, cursor, seq))
     }
 
@@ -211,9 +223,10 @@ impl Complete {
         let is_late = self.misses_predecessor(ctx, &self.cursors[index], start);
         let cursor = &mut self.cursors[index];
         cursor.seek = None;
-        cursor.next = Some(start);
+        cursor.next = Some(start.max(cursor.stream.floor));
         cursor.live = live;
-        cursor.has_gap = is_late || (is_cut && ctx.policy.is_chosen);
+        cursor.has_gap =
+            start > cursor.stream.floor && (is_late || (is_cut && ctx.policy.is_chosen));
         ctx.arm_tick();
         true
     }
@@ -237,7 +250,7 @@ impl Complete {
         if self.cursors[index].is_awaiting {
             return ctx.arm_tick();
         }
-        while sink.has_space(ctx.config) {
+        while sink.has_space(ctx.config) && self.cursors[index].unconfirmed().is_none() {
             next = self.skip_evicted(ctx, index, next);
             if !self.hand_over(ctx, index, next, sink) {
                 break;
@@ -294,7 +307,7 @@ impl Complete {
             let lost = seq.saturating_sub(next.max(incarnation_start(seq)));
             self.stats.lost += lost;
             self.stats.offered += lost;
-            self.record_left_behind();
+            self.reports.receipts.on_failure(ctx.me, seq - 1);
             self.cursors[index].has_gap = true;
             let overlay = self.name.id.overlay;
             ctx.out.emit(Event::Lost { overlay, seq });
@@ -334,7 +347,7 @@ impl Complete {
         let Some(flags) = flags else { return true };
 
         let opened = ctx.open(&self.name, &entry.frame);
-        let Some(data) = cursor.on_opened(ctx, opened) else {
+        let Some(mut data) = cursor.on_opened(ctx, opened) else {
             return !cursor.is_awaiting;
         };
 
@@ -344,26 +357,31 @@ impl Complete {
             self.stats.offered += u64::from(self.role != Role::Source);
             self.stats.latency.record(entry.age(ctx.now));
         }
-        let is_late = sink.starts.whole && cursor.since.is_some() && is_midstream(&entry.frame);
+        let begins_stream = !is_midstream(&entry.frame);
+        let is_late = sink.starts.whole && cursor.since.is_some() && !begins_stream;
         let gap = if std::mem::take(&mut cursor.has_gap) || is_late || misses_earlier {
             DELIVERY_GAP
         } else {
             0
         };
+        let flags = flags | u8::from(entry.repaired) | gap | sink.take_lost();
         let delivery = Delivery {
             att: sink.att,
             flow: self.name.id,
             seq,
-            flags: flags | u8::from(entry.repaired) | gap | sink.take_lost(),
+            flags,
+            mark: take_mark(&entry.frame, &mut data),
             data,
         };
         if sink.deliver(ctx.now, self.name.at, delivery, ctx.out) {
-            cursor.handed = seq;
-            cursor.since = None;
-            cursor.has_ended = flags & DELIVERY_LAST != 0;
-            cursor.lost_ticks = 0;
-            cursor.is_notified = false;
-            cursor.is_returning = false;
+            let handed = HandedFrame {
+                seq,
+                flags,
+                begins_stream,
+            };
+            self.reports
+                .receipts
+                .on_handed(ctx.now, ctx.me, cursor, handed);
         }
         true
     }
@@ -385,10 +403,50 @@ impl Complete {
         })
     }
 
+    /// Records that a local sink is about to be detached without the frames so far.
+    pub(crate) fn record_stalled_sink(&mut self, ctx: &Ctx<'_>) {
+        let last = self.last_frame();
+        self.reports.receipts.on_failure(ctx.me, last);
+    }
+
+    /// Records the confirmation of sink `att`, and returns the source and the end of its stream.
+    pub(crate) fn confirm(&mut self, att: u32) -> Option<(NodeId, u64)> {
+        let index = self.cursors.iter().position(|cursor| cursor.att == att)?;
+        let end = self.cursors[index].unconfirmed()?;
+
+        self.cursors.remove(index);
+        self.reports.receipts.on_confirmed(end.seq);
+        Some((self.name.id.source, end.seq))
+    }
+
     /// Detaches a local sink.
     pub(crate) fn remove_sink(&mut self, ctx: &mut Ctx<'_>, att: u32) {
-        self.cursors.retain(|cursor| cursor.att != att);
+        for cursor in self.cursors.extract_if(.., |cursor| cursor.att == att) {
+            self.reports.receipts.on_removed(&cursor);
+        }
+        self.on_sinks_advanced(ctx);
+    }
+
+    /// Passes on what the local sinks have consumed.
+    pub(crate) fn on_sinks_advanced(&mut self, ctx: &mut Ctx<'_>) {
+        self.reports
+            .receipts
+            .review_sinks(ctx.me, &mut self.cursors);
         self.on_acked(ctx);
+    }
+
+    /// Leaves the sinks behind whose confirmation is overdue. Returns whether it waits for any.
+    pub(super) fn tick_confirmations(&mut self, ctx: &mut Ctx<'_>) -> bool {
+        if self
+            .cursors
+            .iter_mut()
+            .any(|cursor| cursor.lose_patience(ctx))
+        {
+            self.on_acked(ctx);
+        }
+
+        let mut waited_for = self.cursors.iter().filter(|cursor| !cursor.is_left_behind);
+        waited_for.any(|cursor| cursor.unconfirmed().is_some())
     }
 
     /// Lets `sink` remember its position in this flow, which is about to close.
@@ -444,7 +502,7 @@ impl Complete {
     /// all that was sent.
     fn lacks_end(&self, cursor: &Cursor) -> bool {
         let is_waiting = cursor.next.is_some_and(|it| self.ring.get(it).is_none());
-        let has_end = if cursor.has_ended {
+        let has_end = if cursor.stream.has_ended {
             self.ends.stopped_at <= cursor.next
         } else {
             self.ends.stopped_at == cursor.next

@@ -2,7 +2,7 @@
 
 use opus_core::{NodeId, Time};
 
-use super::opening::Opening;
+use super::{opening::Opening, receipts::FlowReceipts};
 use crate::{peer::PeerIndex, predecessor::Statement, segments::Segments};
 
 /// This node's role in a flow.
@@ -57,6 +57,13 @@ impl Upstream {
             backoff_ticks: 0,
         }
     }
+}
+
+/// What this node reports upstream.
+#[derive(Debug, Default)]
+pub(super) struct FlowReports {
+    pub(super) last_digest: LastDigest,
+    pub(super) receipts: FlowReceipts,
 }
 
 /// Contents of the last digest sent.

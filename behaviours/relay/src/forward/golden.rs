@@ -47,7 +47,7 @@ const FLAGS: [(&str, u16); 15] = [
     ("stopped", header::FLAG_STOPPED),
     ("detached", header::FLAG_DETACHED),
     ("midstream", header::FLAG_MIDSTREAM),
-    ("left-behind", header::FLAG_LEFT_BEHIND),
+    ("left-behind", header::FLAG_MARKED),
     ("piece", header::FLAG_PIECE),
     ("parity", header::FLAG_PARITY),
 ];
@@ -120,6 +120,11 @@ fn digests_and_tops_match_their_golden_bytes() {
         credit: Some(9),
         words: vec![0b101],
         branches: vec![11, 12],
+        receipts: vec![crate::Receipt::of_branch(
+            12,
+            85,
+            crate::ReceiptState::Behind,
+        )],
     };
     let first = Digest {
         requested_start: Some(5),

@@ -18,6 +18,7 @@ use crate::{
     peer::line_link::{INTERVAL, PathCounts},
     policy::Policy,
     predecessor::{Predecessor, Statement},
+    receipt::Receipt,
     sealing::SealCommand,
     sink::{LocalSink, start::Starts},
     source::LocalSource,
@@ -25,6 +26,9 @@ use crate::{
 
 /// Maximum sinks whose positions outlast their overlay. Overflow: the oldest is forgotten.
 const PARKED_MAX: usize = 256;
+/// Maximum overlays whose last confirmed stream is remembered. Overflow: the lowest id is
+/// forgotten, so its next sink may get that stream again.
+const CONFIRMED_MAX: usize = 1_024;
 
 impl Forward {
     pub(super) fn open(&mut self, now: Time, id: OverlayId, class: Class, key: [u8; 32]) {
@@ -262,6 +266,9 @@ impl Forward {
         if let Some(earlier) = self.sinks.parked.remove(&att) {
             starts.inherit(earlier);
         }
+        if starts.confirms {
+            starts.skipped = self.sinks.confirmed.get(&id).copied();
+        }
         let sinks_max = self.config.sinks_max;
         let added = self.with_slot(now, slot, |overlay, ctx| {
             let fits = overlay.sinks.len() < sinks_max;
@@ -281,6 +288,44 @@ impl Forward {
         self.sinks.slots.remove(&att);
         self.sinks.parked.remove(&att);
         self.with(now, id, |overlay, ctx| overlay.remove_sink(ctx, att));
+    }
+
+    /// Records that the sink `att`, which [confirms](crate::SinkStart::confirms), has stored its
+    /// stream, and removes the sink.
+    pub fn confirm(&mut self, now: Time, overlay: OverlayId, att: u32) {
+        let end = self.with(now, overlay, |open, _| open.confirm(att));
+        if let Some(end) = end.flatten() {
+            if self.sinks.confirmed.len() >= CONFIRMED_MAX {
+                self.sinks.confirmed.pop_first();
+            }
+            self.sinks.confirmed.insert(overlay, end);
+        }
+
+        self.remove_sink(now, overlay, att);
+    }
+
+    /// Keeps the file that the local `flow` has just begun open until `count` nodes have a receipt
+    /// for it, but no longer than `wait`. Its last frame is not stable until then.
+    pub fn await_receivers(&mut self, now: Time, flow: FlowId, count: usize, wait: Duration) {
+        self.with(now, flow.overlay, |overlay, ctx| {
+            overlay.await_receivers(ctx, flow, count, wait);
+        });
+    }
+
+    /// The receipts in force for the frames of `flow` from `first` on.
+    pub fn receipts(&self, flow: FlowId, first: u64) -> Vec<Receipt> {
+        let slot = self.slots.get(&flow.overlay);
+        let open = slot.and_then(|&slot| self.overlays[usize::from(slot)].as_ref());
+        open.and_then(|open| open.receipts(flow, first))
+            .unwrap_or_default()
+    }
+
+    /// Whether this node's receipt for a whole stream may still be on its way. A node that leaves
+    /// `overlay` at that moment can lose it.
+    pub fn has_unheard_receipt(&self, overlay: OverlayId) -> bool {
+        let slot = self.slots.get(&overlay);
+        let open = slot.and_then(|&slot| self.overlays[usize::from(slot)].as_ref());
+        open.is_some_and(|open| open.has_unheard_receipt(self.me))
     }
 
     pub(super) fn taken(&mut self, now: Time, att: u32, frames: u32) {

@@ -225,6 +225,19 @@ impl OpenOverlay {
         }
     }
 
+    /// See [`crate::Forward::await_receivers`].
+    pub(crate) fn await_receivers(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        id: FlowId,
+        count: usize,
+        wait: Duration,
+    ) {
+        if let Some(Flow::Complete(flow)) = self.own_at(id).and_then(|at| self.flow(ctx, at)) {
+            flow.await_receivers(count, ctx.now + wait);
+        }
+    }
+
     /// Handles the note on a file from the upstream neighbour `peer`.
     pub(crate) fn on_file_note(
         &mut self,

@@ -53,7 +53,7 @@ impl OpenOverlay {
             {
                 return result;
             }
-        } else if frame.len() > BODY_BYTES + Config::PAYLOAD_MAX + sealing::trailer_bytes(&frame) {
+        } else if frame.len() - BODY_BYTES > Config::PAYLOAD_MAX + sealing::added_bytes(&frame) {
             ctx.offence(from, Offence::Malformed);
             return FrameResult::Offence;
         }

@@ -1,5 +1,7 @@
 //! The local programs of an overlay: its sources and sinks.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use opus_core::NodeId;
 use opus_model::Class;
@@ -11,6 +13,7 @@ use crate::{
     context::Ctx,
     flow::{FlowId, FlowRef},
     header::wire_tag,
+    receipt::Receipt,
     sealing::{PlainEnd, SealCommand, SealEvent},
     sink::LocalSink,
     source::{Batch, LocalSource, SendError, SendOptions, SentBatch},
@@ -64,6 +67,10 @@ impl OpenOverlay {
             self.signatures
                 .check_signing(ctx, self.slot, frames.len())?;
         }
+        let mut frames = Cow::Borrowed(frames);
+        if let Some(mark) = &options.mark {
+            frames.to_mut()[0] = [&frames[0][..], mark].concat().into();
+        }
         let targets = self.targets(at.stream as usize).to_vec();
         let copies = self.dealt_copies(ctx);
         if copies > 0 {
@@ -75,7 +82,7 @@ impl OpenOverlay {
         let continues = &mut local.continues[id.flow as usize];
         let is_midstream = &mut local.is_midstream[id.flow as usize];
         let batch = Batch {
-            frames,
+            frames: &frames,
             options,
             continues: *continues,
             is_midstream: *is_midstream,
@@ -174,6 +181,29 @@ impl OpenOverlay {
         self.each_complete(|flow, _| flow.remove_sink(ctx, att));
     }
 
+    /// Records that sink `att` has its stream whole. Returns its source and last frame.
+    pub(crate) fn confirm(&mut self, att: u32) -> Option<(NodeId, u64)> {
+        let mut end = None;
+        self.each_complete(|flow, _| end = flow.confirm(att).or(end));
+        end
+    }
+
+    /// The receipts for the local flow `id` from frame `first` on.
+    pub(crate) fn receipts(&self, id: FlowId, first: u64) -> Option<Vec<Receipt>> {
+        let stream = self.streams[self.slot_of(id.source)?].as_ref()?;
+        match stream.flows.get(usize::from(id.flow))? {
+            Some(Flow::Complete(flow)) => Some(flow.receipts_from(first)),
+            Some(Flow::Timed(_)) | None => None,
+        }
+    }
+
+    /// Whether a source may not have learnt yet that this node has a stream whole.
+    pub(crate) fn has_unheard_receipt(&self, me: NodeId) -> bool {
+        let streams = self.streams.iter().flatten();
+        let mut flows = streams.flat_map(|stream| stream.flows.iter().flatten());
+        flows.any(|flow| matches!(flow, Flow::Complete(flow) if flow.has_unheard_receipt(me)))
+    }
+
     /// Records that sink `att` consumed `frames` deliveries.
     pub(crate) fn taken(&mut self, ctx: &mut Ctx<'_>, att: u32, frames: u32) {
         let Some(sink) = self.sinks.iter_mut().find(|sink| sink.att == att) else {
@@ -195,7 +225,7 @@ impl OpenOverlay {
                 if let Flow::Complete(flow) = flow {
                     flow.set_left_behind(att, false);
                     flow.deliver(ctx, sink);
-                    flow.on_acked(ctx);
+                    flow.on_sinks_advanced(ctx);
                 }
             }
         }
@@ -223,7 +253,7 @@ impl OpenOverlay {
             } else {
                 let overlay = self.id;
                 ctx.out.emit(Event::SlowSink { overlay, att });
-                self.each_complete(|flow, _| flow.record_left_behind());
+                self.each_complete(|flow, _| flow.record_stalled_sink(ctx));
                 self.remove_sink(ctx, att);
             }
         }

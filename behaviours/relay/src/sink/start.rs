@@ -25,6 +25,9 @@ pub struct SinkStart {
     pub resume: Vec<(NodeId, u64)>,
     /// Complete class: it counts as a gap if the first frame does not begin its stream.
     pub whole: bool,
+    /// Complete class: it takes one stream of flow 0, whose source waits for
+    /// [`crate::Forward::confirm`]. It skips the stream that this node has confirmed last.
+    pub confirms: bool,
 }
 
 /// The moment from which a sink is owed frames. It may precede the start of this node.
@@ -63,6 +66,10 @@ pub(crate) struct Starts {
     positions: VecDeque<(NodeId, u8, u64)>,
     /// See [`SinkStart::whole`].
     pub(crate) whole: bool,
+    /// See [`SinkStart::confirms`].
+    pub(crate) confirms: bool,
+    /// The source and the last frame of the stream that it skips.
+    pub(crate) skipped: Option<(NodeId, u64)>,
 }
 
 impl Starts {
@@ -73,6 +80,8 @@ impl Starts {
             any_source: resume,
             positions: VecDeque::new(),
             whole: false,
+            confirms: false,
+            skipped: None,
         }
     }
 
@@ -88,6 +97,8 @@ impl Starts {
             },
             any_source: None,
             whole: start.whole,
+            confirms: start.confirms,
+            skipped: None,
             positions: resume.map(|&(source, seq)| (source, 0, seq)).collect(),
         }
     }

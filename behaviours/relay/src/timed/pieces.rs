@@ -22,8 +22,8 @@ use crate::{
     context::{Ctx, Timer},
     dedup::DedupResult,
     header::{
-        BODY_BYTES, FLAG_PARITY, FLAG_PIECE, Header, Hop, LEFT_UNIT_US, PAYLOAD_MAX, SEAL_BYTES,
-        SIGNATURE_BYTES, rewrite, sealed,
+        BODY_BYTES, FLAG_PARITY, FLAG_PIECE, Header, Hop, LEFT_UNIT_US, MARK_BYTES, PAYLOAD_MAX,
+        SEAL_BYTES, SIGNATURE_BYTES, rewrite, sealed,
     },
     peer::PeerIndex,
     queue::{Queued, left_units},
@@ -380,7 +380,7 @@ impl Timed {
             }
 
             let records = packer::records(piece::content(&frame));
-            let content_max = PAYLOAD_MAX + SEAL_BYTES + ctx.policy.trailer_bytes();
+            let content_max = PAYLOAD_MAX + MARK_BYTES + SEAL_BYTES + ctx.policy.trailer_bytes();
             let is_valid = |bytes| (ctx.policy.trailer_bytes()..=content_max).contains(&bytes);
             for record in records
                 .filter(|record| is_valid(record.content.len()))

@@ -95,6 +95,7 @@ fn command(rng: &mut Rng, net: &Net, node: usize, class: Class, is_group: bool) 
         3 | 4 => {
             let start = SinkStart {
                 whole: false,
+                confirms: false,
                 since: opus_core::Time(rng.random_range(0..=net.now.0)),
                 earlier: ms(0),
                 last: rng.random::<u32>() >> rng.random_range(0..32),

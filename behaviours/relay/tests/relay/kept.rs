@@ -14,6 +14,7 @@ use crate::net::{
 const TIMED: Class = Class::Timed { deadline: ms(300) };
 const CLASSES: [Class; 2] = [Class::Complete, TIMED];
 const MORE: SendOptions = SendOptions {
+    mark: None,
     last: false,
     more: true,
     duplicate: false,
@@ -207,6 +208,7 @@ fn sink_resumes_the_frames_of_a_replaced_source() {
     net.feed(0..20, 8);
     let start = SinkStart {
         whole: false,
+        confirms: false,
         since: net.now,
         earlier: ms(0),
         last: 0,
@@ -227,6 +229,7 @@ fn sink_gets_no_frame_twice_after_its_overlay_was_reopened() {
         net.run_for(ms(1_000));
         let start = SinkStart {
             whole: false,
+            confirms: false,
             since: net.now,
             earlier: ms(0),
             last: 3,

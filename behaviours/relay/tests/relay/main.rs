@@ -20,6 +20,7 @@ mod pieces;
 mod plan_and_tree;
 mod planned;
 mod policy;
+mod receipts;
 mod restarts;
 mod schedules;
 mod sealed;

@@ -121,6 +121,7 @@ impl Site {
                 earlier: options.since,
                 last: options.last,
                 whole: options.whole,
+                confirms: options.confirms && !has_many_senders,
                 resume: options
                     .resume
                     .into_iter()

@@ -313,7 +313,8 @@ fn policy(spec: &Spec) -> Policy {
         delivery.patience(),
         delivery.keep_bytes(),
         delivery.keep_for(),
-    );
+    )
+    .with_stall(delivery.stall());
     if delivery.signed {
         policy = policy.with_signatures();
     }

@@ -151,6 +151,7 @@ fn options_of(params: &AttachParams) -> AttachOptions {
         private: params.private,
         since: time_since_first_attach(params, opus_config::wall_clock::since_1970()),
         whole: params.whole,
+        confirms: params.confirms,
     }
 }
 
@@ -212,7 +213,7 @@ async fn register(
     let sender = || ProgramSender::new(ctx, attached.overlay, attached.id, &attached.spec);
     let outbox = (role != Role::Sink).then(|| Outbox::open(sender()));
     let mut attachment = Attachment::new(conn.id, attached.overlay, role, outbox);
-    attachment.wants_notices = params.notices;
+    (attachment.wants_notices, attachment.wants_marks) = (params.notices, params.marks);
     // Register it before starting the watcher, which may find that it has already ended.
     attachments.insert(att, attachment);
     let (weak_ctx, weak_attachments) = (Arc::downgrade(ctx), Arc::downgrade(attachments));

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use opus_core::OverlayId;
@@ -11,11 +12,22 @@ use opus_ipc::{
     message::{Code, Fault},
     serve::{Conn, Over, Sink},
 };
+use opus_relay::Command;
 use opus_runtime::Handle;
 use opus_site::{Ending, Role};
-use tokio::{sync::watch, task::JoinHandle};
+use tokio::{
+    sync::watch,
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
 
 use super::{faults::ended_because, outbox::Outbox};
+
+/// Longest stay of a node for its receipt. Only the slowest receiver's end proves that the source
+/// has it, but this is enough to find a new parent and repeat it there.
+const RECEIPT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Interval between the checks of that receipt.
+const RECEIPT_INTERVAL: Duration = Duration::from_millis(2);
 
 /// One program in one application. Ends with its connection.
 #[derive(Debug)]
@@ -29,6 +41,8 @@ pub(super) struct Attachment {
     pub(super) outbox: Option<Outbox>,
     /// Whether its program has asked for notices.
     pub(super) wants_notices: bool,
+    /// Whether its program has asked for the marks of streams.
+    pub(super) wants_marks: bool,
     /// Held by the one stream that receives its frames.
     pub(super) reader: Arc<tokio::sync::Mutex<()>>,
     /// Dropped when the attachment ends for any reason.
@@ -45,6 +59,7 @@ impl Attachment {
             ended: None,
             outbox,
             wants_notices: false,
+            wants_marks: false,
             reader: Arc::default(),
             alive: Some(watch::channel(()).0),
             watcher: None,
@@ -90,10 +105,16 @@ impl Attachments {
 
     /// Removes an attachment and detaches it in the node.
     pub(super) fn remove(&self, handle: &Handle, att: u64) {
-        self.lock().remove(&att);
-        if let Ok(att) = u32::try_from(att) {
-            handle.data().close_queue(att);
-            handle.order(move |core| core.detach(att));
+        let removed = self.lock().remove(&att);
+        let Ok(att) = u32::try_from(att) else { return };
+        handle.data().close_queue(att);
+
+        match removed {
+            Some(sink) if sink.role == Role::Sink => {
+                let reader = Arc::clone(&sink.reader);
+                opus_transport::task::spawn(detach_sink(handle.clone(), sink.overlay, att, reader));
+            }
+            Some(_) | None => handle.order(move |core| core.detach(att)),
         }
     }
 
@@ -141,6 +162,27 @@ impl Attachments {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Attachment>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Detaches a sink once the source has this node's receipt, because the node may then leave.
+async fn detach_sink(
+    handle: Handle,
+    overlay: OverlayId,
+    att: u32,
+    reader: Arc<tokio::sync::Mutex<()>>,
+) {
+    let data = handle.data();
+    let heard = async {
+        // The reader may have yet to acknowledge the last frames that it wrote.
+        drop(reader.lock().await);
+        data.command(Command::SinkGone { overlay, att });
+        while data.inspect(|forward| forward.has_unheard_receipt(overlay)) {
+            sleep(RECEIPT_INTERVAL).await;
+        }
+    };
+
+    drop(timeout(RECEIPT_TIMEOUT, heard).await);
+    handle.order(move |core| core.detach(att));
 }
 
 /// Runs `stream` until the client stops listening or the attachment ends, which closes `alive`.

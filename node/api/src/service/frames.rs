@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use opus_ipc::{
-    message::{Code, Fault, Frame, FramesRecv},
+    message::{Code, Empty, Fault, Frame, FramesRecv},
     serve::{Conn, Over, Sink},
 };
 use opus_relay::Delivery;
@@ -14,7 +14,11 @@ use opus_site::Role;
 use opus_transport::data::flags::{HIDDEN, NOTICE};
 use tokio::time::timeout;
 
-use super::{attachments::Attachments, ctx::ServiceCtx, outbox::Job};
+use super::{
+    attachments::{Attachment, Attachments},
+    ctx::ServiceCtx,
+    outbox::Job,
+};
 
 /// Maximum wait of a stream for the previous stream of its attachment to end.
 const READER_LIMIT: Duration = Duration::from_secs(1);
@@ -31,6 +35,32 @@ pub(super) fn enqueue(attachments: &Attachments, conn: &Arc<Conn>, att: u64, job
         let sink = || Fault::new(Code::Denied, "a sink sends no frames; attach as source");
         job.refuse(queued.err().unwrap_or_else(sink));
     }
+}
+
+/// Passes on that a sink has stored its stream, and detaches it.
+pub(super) fn confirm(
+    ctx: &ServiceCtx,
+    attachments: &Attachments,
+    conn: &Arc<Conn>,
+    att: u64,
+) -> Result<Empty, Fault> {
+    let (overlay, role) = attachments.owned(conn, att, |sink| (sink.overlay, sink.role))?;
+    let (Role::Sink, Ok(number)) = (role, u32::try_from(att)) else {
+        let msg = "only a sink confirms a stream; call app.detach";
+        return Err(Fault::new(Code::BadRequest, msg));
+    };
+
+    ctx.handle.data().confirm(overlay, number);
+    attachments.remove(&ctx.handle, att);
+    Ok(Empty {})
+}
+
+/// What a stream of frames passes on to its program.
+#[derive(Clone, Copy)]
+struct Selection {
+    flow: Option<u8>,
+    omitted_flags: u8,
+    has_marks: bool,
 }
 
 /// Streams the frames of an attachment, to one stream at a time. With `flow`, frames of other flows
@@ -60,15 +90,14 @@ pub(super) async fn recv(
         Role::Sink | Role::Peer => {
             let att = u32::try_from(params.att).ok()?;
             let alive = attachment.alive.as_ref()?.subscribe();
-            let omitted = if attachment.wants_notices {
-                HIDDEN
-            } else {
-                HIDDEN | NOTICE
-            };
-            Some((data.deliveries(att)?, alive, omitted))
+            Some((
+                data.deliveries(att)?,
+                alive,
+                Selection::of(attachment, params),
+            ))
         }
     });
-    let (deliveries, mut alive, omitted) = match queue {
+    let (deliveries, mut alive, selection) = match queue {
         Err(fault) => return sink.err(fault),
         Ok(None) => {
             return sink.err(Fault::new(Code::Denied, "a source receives no frames"));
@@ -97,7 +126,7 @@ pub(super) async fn recv(
                 None => sink.end(Code::Unavailable, "detached"),
             };
         };
-        if let Err(unsent) = deliver(&sink, &batch, params.flow, omitted).await {
+        if let Err(unsent) = deliver(&sink, &batch, selection).await {
             // A lost client gets the whole batch again through a new attachment. A client that
             // cancelled the stream can open another on this one.
             if sink.is_lost() {
@@ -117,12 +146,10 @@ pub(super) async fn recv(
 async fn deliver(
     sink: &Sink<Frame>,
     deliveries: &[Delivery],
-    flow: Option<u8>,
-    omitted_flags: u8,
+    selection: Selection,
 ) -> Result<(), usize> {
-    let is_wanted = |delivery: &Delivery| {
-        flow.is_none_or(|flow| flow == delivery.flow.flow) && delivery.flags & omitted_flags == 0
-    };
+    let is_wanted = |delivery: &Delivery| selection.includes(delivery);
+    let frame = |delivery: &Delivery| selection.frame(delivery);
     // Most batches pass the filter and fit at once.
     let sent = sink.try_send_many(deliveries.iter().take_while(|it| is_wanted(it)).map(frame));
     for (index, delivery) in deliveries.iter().enumerate().skip(sent) {
@@ -133,11 +160,33 @@ async fn deliver(
     sink.flushed().await.map_err(|Over| deliveries.len())
 }
 
-fn frame(delivery: &Delivery) -> Frame {
-    Frame {
-        src: delivery.flow.source,
-        seq: delivery.seq,
-        flags: u32::from(delivery.flags),
-        data: delivery.data.clone(),
+impl Selection {
+    fn of(attachment: &Attachment, params: &FramesRecv) -> Self {
+        Self {
+            flow: params.flow,
+            omitted_flags: HIDDEN | if attachment.wants_notices { 0 } else { NOTICE },
+            has_marks: attachment.wants_marks,
+        }
+    }
+
+    fn includes(self, delivery: &Delivery) -> bool {
+        self.flow.is_none_or(|flow| flow == delivery.flow.flow)
+            && delivery.flags & self.omitted_flags == 0
+    }
+
+    fn frame(self, delivery: &Delivery) -> Frame {
+        let mut frame = Frame {
+            src: delivery.flow.source,
+            seq: delivery.seq,
+            flags: u32::from(delivery.flags),
+            data: delivery.data.clone(),
+        };
+        if self.has_marks
+            && let Some(mark) = &delivery.mark
+        {
+            frame.flags |= Frame::MARKED;
+            frame.data = [&frame.data[..], mark].concat().into();
+        }
+        frame
     }
 }

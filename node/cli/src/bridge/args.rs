@@ -25,7 +25,7 @@ pub(crate) struct BridgeArgs {
     /// Deadline of frames in a new application, in milliseconds [default: 150]
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u32).range(1..=600_000))]
     pub(super) within: Option<u32>,
-    /// Fraction of frames in time in a new application; 1 loses none [default: 0.999]
+    /// Fraction of frames in time if it is new [default: 0.999; for TCP 1, which loses none]
     #[arg(long, value_name = "R", value_parser = fraction)]
     pub(super) reliability: Option<f64>,
     /// Sign the frames of a new application, and refuse an existing one without signatures

@@ -98,8 +98,10 @@ pub(super) fn describe_holes(receiver: &Receiver) -> String {
     } else {
         "an application with --reliability 1 drops no late data"
     };
-    let missing = receiver.counts().missing;
-    format!("the stream has holes: {missing} frames are missing so far; {remedy}")
+    match receiver.counts().missing {
+        0 => "the stream has holes: its source broke off and began again".to_owned(),
+        missing => format!("the stream has holes: {missing} frames are missing so far; {remedy}"),
+    }
 }
 
 /// Passes frames to the socket, from one source after another. Returns only with an error.
@@ -108,20 +110,21 @@ pub(super) async fn deliver(
     socket: &Socket,
     carried: &Carried,
 ) -> Result<(), CallError> {
-    let (mut missing, mut warned_of, mut next_warning) = (0, 0, Instant::now());
+    let (mut holes, mut warned_of, mut next_warning) = (0, 0, Instant::now());
     loop {
         let arrival = receiver.next().await?;
         let counts = receiver.counts();
 
         // Programs that use datagrams expect losses, but those that use TCP do not.
         if let Socket::Tcp(tcp) = socket {
-            if counts.missing > missing && receiver.is_complete() {
+            let breaks = counts.restarts + counts.abandoned + counts.mismatches;
+            if counts.missing.saturating_add(breaks) > holes {
+                holes = counts.missing.saturating_add(breaks);
                 tcp.reset_clients();
             }
-            missing = counts.missing;
 
-            if missing > warned_of && Instant::now() >= next_warning {
-                (warned_of, next_warning) = (missing, Instant::now() + WARNING_INTERVAL);
+            if holes > warned_of && Instant::now() >= next_warning {
+                (warned_of, next_warning) = (holes, Instant::now() + WARNING_INTERVAL);
                 warn(&describe_holes(receiver));
             }
         }

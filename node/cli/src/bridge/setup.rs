@@ -1,7 +1,7 @@
 //! Finds or deploys the application of a bridge, and the permit to use it.
 
 use opus_apps::{Access, AppKind, Delivery, PermitRole, Spec, SpecError};
-use opus_ipc::client::Client;
+use opus_ipc::{client::Client, message::Proto};
 
 use super::{address::Address, args::BridgeArgs};
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
 /// Default of `--within`, ms.
 const WITHIN_MS_DEFAULT: u32 = 150;
 
-/// Default of `--reliability`.
+/// Default of `--reliability` for datagrams, and with `--within`.
 const RELIABILITY_DEFAULT: f64 = 0.999;
 
 /// The application of a bridge.
@@ -108,7 +108,14 @@ fn spec_for(name: &str, args: &BridgeArgs) -> Result<Spec, SpecError> {
         AppKind::Multicast
     };
     let mut spec = Spec::new(name, kind, 1)?;
-    spec.sla.reliability = args.reliability.unwrap_or(RELIABILITY_DEFAULT);
+    let is_tcp = args.input.is_some_and(|at| at.proto == Proto::Tcp);
+    let is_complete = is_tcp && args.within.is_none();
+    let default = if is_complete {
+        1.0
+    } else {
+        RELIABILITY_DEFAULT
+    };
+    spec.sla.reliability = args.reliability.unwrap_or(default);
     spec.sla.deadline_ms = args.within.unwrap_or(WITHIN_MS_DEFAULT);
     spec.sla.latency_ms = spec.sla.deadline_ms;
     spec.access = Some(Access::OWNER_ONLY);

@@ -1,7 +1,7 @@
 //! Reads a regular file of a known length in batches, and again from an earlier offset.
 
 use std::{
-    fs::File,
+    fs::{File, Metadata},
     io::{self, Read, Seek, SeekFrom},
     sync::{Arc, Mutex},
 };
@@ -10,16 +10,18 @@ use opus_ipc::client::Batch;
 use opus_transport::task::lock;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use crate::exit::Failure;
+use crate::{exit::Failure, sys};
 
 /// Files of the kernel state a length of 0 or of one page, whatever their content.
 const PAGE_BYTES_MAX: u64 = 64 << 10;
 
 /// The part of a file that is sent. Redirected input may begin after the start of its file.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct FileExtent {
     start: u64,
     end: u64,
+    /// The file as it was before the first read.
+    opened: Metadata,
 }
 
 /// The batches of a file.
@@ -31,39 +33,44 @@ pub(super) struct FileInput {
     /// Start of the next batch, from the start of the extent.
     offset: u64,
     reading: Option<JoinHandle<io::Result<Vec<u8>>>>,
-    /// Whether frames have the largest size.
-    pub(super) has_full_frames: bool,
 }
 
 impl FileExtent {
     /// The rest of `file`. `None` unless it is a regular file with a reliable length above 0.
     pub(super) fn of(mut file: &File) -> Option<Self> {
-        let metadata = file.metadata().ok().filter(std::fs::Metadata::is_file)?;
+        let metadata = file.metadata().ok().filter(Metadata::is_file)?;
         let (start, end) = (file.stream_position().ok()?, metadata.len());
 
         let is_virtual = end <= PAGE_BYTES_MAX && opus_keys::sys::allocated_bytes(&metadata) == 0;
-        (start < end && !is_virtual).then_some(Self { start, end })
+        (start < end && !is_virtual).then_some(Self {
+            start,
+            end,
+            opened: metadata,
+        })
     }
 
-    /// Reads the batch at `offset`. Blocks. Errors: also if the file's length has changed.
-    fn read(self, file: &mut File, offset: u64) -> io::Result<Vec<u8>> {
+    /// Reads the batch at `offset`. Blocks. Errors: also if the file has changed.
+    fn read(&self, file: &mut File, offset: u64) -> io::Result<Vec<u8>> {
         let position = self.start + offset;
         let wanted = (self.end - position).min(Batch::BYTES_MAX as u64);
         let mut bytes = Vec::with_capacity(Batch::BYTES_MAX);
         file.seek(SeekFrom::Start(position))?;
         Read::take(&*file, wanted).read_to_end(&mut bytes)?;
 
+        let (now, end) = (file.metadata()?, self.end);
         let length = if bytes.len() as u64 == wanted {
-            file.metadata()?.len()
+            now.len()
         } else {
-            file.metadata()?.len().min(position + bytes.len() as u64)
+            now.len().min(position + bytes.len() as u64)
         };
-        if length != self.end {
-            let end = self.end;
-            let why = format!("its length changed from {end} to {length} bytes while it was sent");
-            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
-        }
-        Ok(bytes)
+        let why = if length != end {
+            format!("its length changed from {end} to {length} bytes while it was sent")
+        } else if sys::is_rewritten(&self.opened, &now) {
+            "it was modified while it was sent".to_owned()
+        } else {
+            return Ok(bytes);
+        };
+        Err(io::Error::new(io::ErrorKind::InvalidData, why))
     }
 }
 
@@ -74,14 +81,13 @@ impl FileInput {
             extent,
             offset: 0,
             reading: None,
-            has_full_frames: false,
         }
     }
 
     /// Returns the next batch. Must not be called after the last one. Cancel safe.
     pub(super) async fn next(&mut self) -> Result<Batch, Failure> {
         let reading = self.reading.get_or_insert_with(|| {
-            let (file, extent, offset) = (Arc::clone(&self.file), self.extent, self.offset);
+            let (file, extent, offset) = (Arc::clone(&self.file), self.extent.clone(), self.offset);
             spawn_blocking(move || extent.read(&mut lock(&file), offset))
         });
         let read = reading
@@ -91,11 +97,7 @@ impl FileInput {
         let bytes = read.map_err(|error| unreadable(&error))?;
 
         self.offset += bytes.len() as u64;
-        Ok(if self.has_full_frames {
-            Batch::of_file(bytes.into(), self.is_read())
-        } else {
-            Batch::of_bytes(&bytes, self.is_read())
-        })
+        Ok(Batch::of_file(bytes.into(), self.is_read()))
     }
 
     /// Continues at `offset`, where an earlier batch began.
@@ -140,8 +142,7 @@ mod tests {
         file.write_all(&bytes).unwrap();
         file.seek(SeekFrom::Start(start)).unwrap();
 
-        let mut input = FileInput::new(file.try_clone().unwrap(), FileExtent::of(&file).unwrap());
-        input.has_full_frames = true;
+        let input = FileInput::new(file.try_clone().unwrap(), FileExtent::of(&file).unwrap());
         (file, input)
     }
 

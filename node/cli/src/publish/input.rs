@@ -71,6 +71,11 @@ impl Source {
         }
     }
 
+    /// Whether it is a regular file, also an empty one.
+    pub(super) const fn is_regular(&self) -> bool {
+        self.is_regular
+    }
+
     /// Whether a person types the input.
     pub(super) fn is_terminal(&self) -> bool {
         self.file.is_terminal()

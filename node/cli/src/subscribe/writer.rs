@@ -1,7 +1,8 @@
 //! Writes the messages of `subscribe` on a thread of its own, since a pipe may block indefinitely.
 //!
 //! The thread flushes whenever it has nothing to write. A regular file is opened at the first
-//! frame, so a command that receives nothing leaves it as it was.
+//! frame, so a command that receives nothing leaves it as it was. A whole stream for an existing
+//! file is written beside that, and replaces it only if the command succeeds.
 
 use std::{
     fs::{self, File},
@@ -11,6 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use opus_keys::StagedFile;
 use opus_text::terminal::Escaping;
 use tokio::{
     sync::mpsc,
@@ -33,12 +35,23 @@ const BUFFER_BYTES: usize = 32 << 10;
 /// After a signal, the time for the reader of a pipe to take the rest.
 const PIPE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// What becomes of an existing file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WriteMode {
+    /// It stays until the stream is whole.
+    Replace,
+    /// It is emptied at the first frame, so that others can read the messages as they arrive.
+    Overwrite,
+    Append,
+}
+
 /// The destination of the messages.
 #[derive(Debug)]
 pub(super) struct Writer {
     /// `None` stands for a frame without a message, which only opens the file.
     queue: mpsc::Sender<Option<Bytes>>,
-    thread: JoinHandle<io::Result<()>>,
+    /// Returns the replacement of an existing file, if it has written one.
+    thread: JoinHandle<io::Result<Option<StagedFile>>>,
     /// The destination, as errors name it.
     name: String,
     is_regular: bool,
@@ -50,6 +63,8 @@ struct Destination {
     /// `None`: standard output.
     path: Option<PathBuf>,
     is_regular: bool,
+    /// Takes the place of `path` until the stream is whole.
+    staged: Option<StagedFile>,
     append: bool,
     lines: bool,
 }
@@ -58,16 +73,29 @@ impl Writer {
     /// Writes to `path`, or else to standard output. `lines` appends a newline to each message.
     ///
     /// Errors: `path` cannot be written. It is unchanged.
-    pub(super) fn start(path: Option<&Path>, append: bool, lines: bool) -> Result<Self, Failure> {
+    pub(super) fn start(
+        path: Option<&Path>,
+        mode: WriteMode,
+        lines: bool,
+    ) -> Result<Self, Failure> {
         let name = path.map_or("the result".to_owned(), |path| path.display().to_string());
         let is_regular = match path {
             Some(path) => probe(path).map_err(|error| unwritable(&name, &error))?,
             None => false,
         };
+        let mut staged = None;
+        if let Some(path) = path
+            && mode == WriteMode::Replace
+        {
+            let beside = format!("a new file beside {name}");
+            staged = stage(path).map_err(|error| unwritable(&beside, &error))?;
+        }
+
         let destination = Destination {
+            staged,
             path: path.map(Path::to_owned),
             is_regular,
-            append,
+            append: mode == WriteMode::Append,
             lines,
         };
         let (queue, messages) = mpsc::channel(QUEUE_MAX);
@@ -90,9 +118,10 @@ impl Writer {
     }
 
     /// Writes the rest, and syncs a regular file. A signal ends the wait, and so does a pipe that
-    /// nobody reads if the command `is_stopping`.
+    /// nobody reads if the command `is_stopping`. An existing file is replaced if all `is_whole`.
     pub(super) async fn finish(
         self,
+        is_whole: bool,
         is_stopping: bool,
         signals: &mut Signals,
     ) -> Result<(), Failure> {
@@ -113,18 +142,25 @@ impl Writer {
             joined = &mut thread => joined.unwrap_or_else(|error| Err(io::Error::other(error))),
             () = stopped => Err(io::Error::other("stopped while its reader took nothing")),
         };
-        written.map_err(|error| unwritable(&self.name, &error))
+        let replaced = written.and_then(|staged| match staged {
+            Some(staged) if is_whole => staged.persist(),
+            Some(_) | None => Ok(()),
+        });
+        replaced.map_err(|error| unwritable(&self.name, &error))
     }
 }
 
 impl Destination {
-    fn write_all(self, mut messages: mpsc::Receiver<Option<Bytes>>) -> io::Result<()> {
+    fn write_all(
+        self,
+        mut messages: mpsc::Receiver<Option<Bytes>>,
+    ) -> io::Result<Option<StagedFile>> {
         let mut next = None;
         // The reader of a FIFO waits for its opening, and then sees the end of this command.
         if self.is_regular {
             next = messages.blocking_recv();
             if next.is_none() {
-                return Ok(());
+                return Ok(None);
             }
         }
         let file = self.open()?;
@@ -143,13 +179,16 @@ impl Destination {
                 to.flush()?;
             }
         }
-        if self.is_regular {
+        if self.is_regular && self.staged.is_none() {
             file.sync_all()?;
         }
-        Ok(())
+        Ok(self.staged)
     }
 
     fn open(&self) -> io::Result<File> {
+        if let Some(staged) = &self.staged {
+            return staged.file().try_clone();
+        }
         let Some(path) = &self.path else {
             return stdio::duplicate(io::stdout());
         };
@@ -192,6 +231,21 @@ fn probe(path: &Path) -> io::Result<bool> {
         }
         Err(error) => Err(error),
     }
+}
+
+/// Prepares the replacement of `path`, if that is an existing regular file.
+fn stage(path: &Path) -> io::Result<Option<StagedFile>> {
+    let Some(old) = fs::metadata(path).ok().filter(fs::Metadata::is_file) else {
+        return Ok(None);
+    };
+    // A name such as /dev/stdout stands for an open file, whose holder would keep the old one.
+    if path.starts_with("/dev/fd") || path.starts_with("/dev/stdout") {
+        return Ok(None);
+    }
+
+    let staged = StagedFile::create(path)?;
+    sys::inherit_access(staged.file(), &old)?;
+    Ok(Some(staged))
 }
 
 fn unwritable(name: &str, error: &io::Error) -> Failure {

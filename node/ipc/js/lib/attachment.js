@@ -15,6 +15,8 @@ const CREDIT_STEP = 64;
 const DETACH_MS = 2000;
 // Time for a restarted node to reach the senders. After that, their last messages may be missing.
 const CONFIRM_MS = 30_000;
+// Minimum wait for a source that is not listed, because its frames can overtake its entry.
+const LISTING_MS = 3000;
 
 /** Whether a restarting node gives this error until it has caught up. */
 function isTransient(error) {
@@ -102,6 +104,7 @@ class Attachment {
     const number = this.#outbox.hurry();
     await this.#changed.until(() => this.#outbox.isConfirmed(number) || this.#error);
     if (!this.#outbox.isConfirmed(number)) throw this.#error;
+    this.#outbox.checkReceivers();
   }
 
   async recv({ timeout = Infinity } = {}) {
@@ -213,7 +216,7 @@ class Attachment {
       params.sent_unix_ms = Date.now();
       params.since_ms = Math.round(performance.now() - this.#attachedAt);
     }
-    if (["sink", "peer"].includes(params.as)) params.notices = true;
+    if (["sink", "peer"].includes(params.as)) params.notices = params.marks = true;
     if (this.#session && params.as !== "sink") params.after = this.#outbox.after(this.id);
     const positions = this.#inbox.rewind();
     if (positions.length === 0) return params;
@@ -243,6 +246,7 @@ class Attachment {
   async #serve(session) {
     const outbox = this.#outbox;
     const jobs = [this.#listen(session), outbox.sendAll(session), outbox.confirmAll(session)];
+    if (this.#inbox.stopsAtEnd && this.#params.as === "sink") jobs.push(this.#awaitSource(session));
     const cause = await Promise.race(jobs).catch((error) => error);
     session.end(new Interrupted("the attachment ended"));
     await Promise.allSettled(jobs);
@@ -278,6 +282,31 @@ class Attachment {
       this.#changed.notify();
     }, CONFIRM_MS).unref();
     await result.finally(() => clearTimeout(timer));
+  }
+
+  /** Ends a stream whose source has left in its middle, and stays away for `patience`. */
+  async #awaitSource(session) {
+    let hasSource = false;
+    const watch = async () => {
+      for await (const item of session.stream("membership.watch")) {
+        if (item.as === "source") hasSource = item.state !== "gone";
+        this.#changed.notify();
+      }
+    };
+    // The end of the attachment also ends `#listen`, which knows the cause.
+    watch().catch(() => {});
+
+    const inbox = this.#inbox;
+    const isStarved = () => inbox.count > 0 && !inbox.ended && !inbox.messages.length && !hasSource;
+    for (;;) {
+      await session.until(isStarved);
+      const { count } = inbox;
+      const hasMoved = () => inbox.count !== count || !isStarved();
+      await session.until(hasMoved, Math.max(this.#options.patience * 1000, LISTING_MS));
+      if (hasMoved()) continue;
+      inbox.abandon();
+      this.#changed.notify();
+    }
   }
 
   /** Tries until it succeeds or is refused for good. Operations fail after `patience`. */

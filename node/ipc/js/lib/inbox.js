@@ -1,7 +1,8 @@
 // Turns received frames into messages: joins parts, drops replays and marks gaps. No I/O.
 "use strict";
 
-const [GAP, LAST, DIRECT, DUPLICATE, MORE, NOTICE] = [2, 4, 8, 16, 32, 64];
+const [GAP, LAST, DIRECT, DUPLICATE, MORE, NOTICE, MARKED] = [2, 4, 8, 16, 32, 64, 128];
+const MARK_BYTES = 40;
 const MESSAGE_BYTES_MAX = 1 << 20;
 // Credit stops at either limit, until the program reads.
 const [QUEUE_MAX, QUEUE_BYTES_MAX] = [256, 4 << 20];
@@ -19,6 +20,10 @@ class Inbox {
   isComplete = false;
   stopsAtEnd = false;
   ended = false;
+  /** Messages so far. */
+  count = 0;
+  /** The track of the latest frame. */
+  #latest;
   #bytes = 0;
   #tracks = new Map();
   #last;
@@ -40,8 +45,17 @@ class Inbox {
     }
     const track = this.#track(source, toMe, at);
     track.isUnconfirmed = false;
-    const isSameRun = !toMe && at >> BOOT_BITS === track.seq >> BOOT_BITS;
+    let isSameRun = !toMe && at >> BOOT_BITS === track.seq >> BOOT_BITS;
     if (isSameRun && at <= track.seq) return;
+    let mark;
+    if (flags & MARKED) [data, mark] = [data.subarray(0, -MARK_BYTES), data.subarray(-MARK_BYTES)];
+    if (mark && this.#followMark(track, at, mark)) [flags, isSameRun] = [flags & ~GAP, true];
+    else if (!mark && !isSameRun) track.stream = undefined;
+    this.#latest = track;
+    if (track.stream) {
+      if (at + track.shift < track.offset) return void (track.seq = at);
+      flags &= ~DUPLICATE;
+    }
     track.isReported = false;
     // Kept frames come without the end marks between them.
     const mayJump = !isSameRun || track.ended || (track.count > 0 && track.count <= this.#last);
@@ -52,6 +66,7 @@ class Inbox {
     track.size += data.length;
     if (data.length > 0 && track.size <= MESSAGE_BYTES_MAX) track.parts.push(data);
     if (flags & MORE) return;
+    if (track.stream) track.offset = at + track.shift + 1n;
     if (track.size > MESSAGE_BYTES_MAX) track.gap = true;
     // An empty last frame only marks the end.
     else if (track.size > 0 || !track.ended) {
@@ -59,6 +74,7 @@ class Inbox {
       this.messages.push({ data: whole, source: track.src, seq, gap: track.gap, toMe, duplicate });
       this.#bytes += whole.length;
       [track.gap, track.count] = [false, (track.count ?? 0) + 1];
+      this.count += 1;
     }
     [track.parts, track.size] = [[], 0];
     if (track.gap && track.ended && this.isComplete && !toMe) {
@@ -66,6 +82,12 @@ class Inbox {
       this.#pushGap(track);
     }
     this.ended = track.ended && this.stopsAtEnd;
+  }
+
+  /** Ends a stream whose source is gone, with a gap. */
+  abandon() {
+    this.#pushGap(this.#latest);
+    this.ended = true;
   }
 
   /** After an absence, each unended stream needs a frame or a notice. */
@@ -99,6 +121,25 @@ class Inbox {
     }
     const tracks = [...this.#tracks.values()].filter(({ toMe }) => !toMe);
     return tracks.slice(-POSITIONS_MAX).map(({ src, seq }) => ({ src, seq }));
+  }
+
+  /** Returns whether the marked frame continues the stream, or repeats a part of it. */
+  #followMark(track, at, mark) {
+    const [stream, offset] = [mark.toString("hex", 0, 8), mark.readBigUInt64BE(8)];
+    // A frame's offset in the stream, less its sequence number.
+    track.shift = offset - at;
+    if (stream !== track.stream) {
+      // A receiver of one stream must not take two for it.
+      const isAnother = offset === 0n || track.stream !== undefined;
+      track.gap ||= isAnother && this.stopsAtEnd && this.count > this.#last;
+      Object.assign(track, { stream, offset });
+    } else if (at >> BOOT_BITS !== track.seq >> BOOT_BITS) {
+      // The sender repeats an unfinished message from its start.
+      Object.assign(track, { seq: at - 1n, parts: [], size: 0 });
+      track.gap ||= offset > track.offset;
+      return true;
+    }
+    return false;
   }
 
   /** Reports a gap that no message follows. */

@@ -1,6 +1,7 @@
 // Sends messages in order, and keeps them until all receivers have acknowledged them.
 "use strict";
 
+const { randomBytes } = require("node:crypto");
 const { setTimeout: sleep } = require("node:timers/promises");
 const { LOOKUP_MS, RETRY_MS } = require("./connection.js");
 const { Interrupted, Refused } = require("./errors.js");
@@ -11,6 +12,7 @@ const [BATCH_MAX, BATCH_BYTES_MAX] = [256, 512 << 10];
 const [KEPT_MAX, KEPT_BYTES_MAX] = [16_384, 16 << 20];
 // Pause between flushes.
 const FLUSH_MS = 20;
+const MARK_BYTES = 40;
 
 /**
  * Whether a send or flush failed because its attachment has ended. If its permit has ended, both
@@ -34,6 +36,13 @@ class Outbox {
   #keptBytes = 0;
   /** The last frame that will not be sent again: its `src`, `seq`, and time `at`. */
   #settled;
+  /** The stream's id, the number of its frames so far, and whether this session has marked one. */
+  #stream = randomBytes(8);
+  #offset = 0;
+  #isMarked = false;
+  /** The last frame that a receiver was left without, and the last one reported. */
+  #behind = 0n;
+  #reported = 0n;
 
   constructor(patience, changed) {
     [this.#patienceMs, this.#changed] = [patience * 1000, changed];
@@ -57,9 +66,20 @@ class Outbox {
     return ((this.#kept[0] ?? this.#waiting[0])?.number ?? Infinity) > number;
   }
 
+  /** Throws if a receiver was left behind since the last check. */
+  checkReceivers() {
+    if (this.#behind <= this.#reported) return;
+    this.#reported = this.#behind;
+    const msg = "a receiver was left behind, and may lack messages";
+    const help = "to wait longer, raise stall_ms or patience_ms in the spec's [delivery]";
+    throw new Refused({ code: "slow_consumer", msg, help });
+  }
+
   /** Queues the unacknowledged messages again, after the end of a session. */
   rewind() {
     [this.#waiting, this.#kept, this.#keptBytes] = [this.#kept.concat(this.#waiting), [], 0];
+    this.#offset = this.#waiting.find(({ offset }) => offset !== undefined)?.offset ?? this.#offset;
+    this.#isMarked = false;
   }
 
   /** Returns the frame after which `rewind` continues. A receiver without it has a gap. */
@@ -71,6 +91,9 @@ class Outbox {
 
   /** Fails and drops the messages whose `send` is still waiting. */
   fail(error) {
+    if (this.#waiting.some(({ caller, offset }) => caller && offset !== undefined)) {
+      this.#beginStream();
+    }
     for (const { caller } of this.#waiting) caller?.reject(error);
     this.#waiting = this.#waiting.filter(({ caller }) => !caller);
   }
@@ -89,15 +112,29 @@ class Outbox {
       const isDue = () => this.#kept[0].number <= this.#wanted || this.#fill() > 0.5;
       await session.until(isDue, FLUSH_MS);
       const count = this.#kept.length;
-      await session.call("frames.flush").catch((error) => {
+      const reply = await session.call("frames.flush").catch((error) => {
         throw hasEnded(error) ? new Interrupted(error.msg) : error;
       });
+      if (reply.left_behind > this.#behind) this.#behind = BigInt(reply.left_behind);
       for (const { data, sent } of this.#kept.splice(0, count)) {
         this.#keptBytes -= data.length;
         this.#settled = sent ?? this.#settled;
       }
       this.#changed.notify();
     }
+  }
+
+  /** Follows the drop of a message that may have left, whose offset no other one may take. */
+  #beginStream() {
+    [this.#stream, this.#offset, this.#isMarked] = [randomBytes(8), 0, false];
+    for (const message of [...this.#kept, ...this.#waiting]) message.offset = undefined;
+  }
+
+  /** The mark of the next frame, with an unknown length and no digest. */
+  #mark() {
+    const mark = Buffer.concat([this.#stream], MARK_BYTES).fill(0xff, 16, 24);
+    mark.writeBigUInt64BE(BigInt(this.#offset), 8);
+    return mark;
   }
 
   #fill() {
@@ -121,6 +158,8 @@ class Outbox {
     let [at, refusal] = [0, undefined];
     // From here on, receivers may get them twice.
     for (const message of batch) message.again = true;
+    const start = this.#offset;
+    if (!to) batch.forEach((message, index) => (message.offset = start + index));
     try {
       for (; at + step < data.length; at += step) {
         await this.#send(session, { data: [data.subarray(at, at + step)], to, again, more: true });
@@ -133,6 +172,7 @@ class Outbox {
     } catch (error) {
       if (!(error instanceof Refused)) throw error;
       refusal = error;
+      if (!to && (again || this.#offset !== start)) this.#beginStream();
       if (at > 0 && error.code !== "not_found") {
         // The next message must not continue this one.
         session.end(new Interrupted(`a message was cut: ${error.message}`));
@@ -147,7 +187,9 @@ class Outbox {
   async #send(session, params) {
     for (const began = performance.now(); ; ) {
       try {
-        const { seq, n } = await session.call("frames.send", params);
+        const mark = this.#isMarked || params.to ? undefined : this.#mark();
+        const { seq, n } = await session.call("frames.send", { ...params, mark });
+        if (n > 0 && !params.to) [this.#offset, this.#isMarked] = [this.#offset + n, true];
         const before = BigInt(seq) - 1n;
         if (!params.to) this.#settled ??= { src: session.id, seq: before, at: performance.now() };
         params.data = params.data.slice(n);

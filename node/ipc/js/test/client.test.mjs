@@ -225,12 +225,43 @@ check("a subscriber resumes before its first message", {}, async (a, b) => {
 });
 
 check("a publisher resends unacknowledged messages", {}, async (a, b) => {
-  const seen = [];
-  for (const { data, duplicate } of await restartDuring(...(await feed(b, a)))) {
-    if (Number(data) < seen.length) assert.ok(duplicate);
-    else seen.push(Number(data));
-  }
-  assert.deepEqual(seen, range(600));
+  const frames = await restartDuring(...(await feed(b, a)));
+  assert.deepEqual(texts(frames).map(Number), range(600));
+  assert.ok(frames.every(({ gap, duplicate }) => !gap && !duplicate));
+});
+
+check("flush throws once for a receiver that is left behind", {}, async (a, b) => {
+  const [publisher] = await feed(a, b, `${COMPLETE}[delivery]\nstall_ms = 600\n`);
+  await Promise.all(range(600).map(() => publisher.send("unread")));
+  await assert.rejects(publisher.flush(), { code: "slow_consumer" });
+  await publisher.flush();
+  await assert.rejects(publisher.close(), { code: "slow_consumer" });
+});
+
+/** Returns the name and the subscriber of a feed that has broken off. */
+async function brokenFeed(source, sink) {
+  const app = await lab.deploy("multicast", COMPLETE);
+  const subscriber = await sink.subscribe(app, { follow: false });
+  const { att } = await source.call("app.attach", { app, as: "source" });
+  await source.call("frames.send", { att, data: Buffer.from("first") });
+  assert.deepEqual(texts(await take(subscriber, 1)), ["first"]);
+  await source.call("app.detach", { att });
+  return [app, subscriber];
+}
+
+const gaps = (frames) => frames.map(({ data, gap }) => [`${data}`, gap]);
+
+check("a second attempt is a gap for a receiver of one stream", {}, async (a, b) => {
+  const [app, subscriber] = await brokenFeed(a, b);
+  const again = await a.publish(app);
+  await again.send("again");
+  await again.close();
+  assert.deepEqual(gaps(await collect(subscriber)), [["again", true]]);
+});
+
+check("a receiver of one stream ends without its source", { patience: 1 }, async (a, b) => {
+  const [, subscriber] = await brokenFeed(a, b);
+  assert.deepEqual(gaps(await collect(subscriber)), [["", true]]);
 });
 
 check("a node that stays away is an error", { patience: 0.3 }, async (_, b) => {

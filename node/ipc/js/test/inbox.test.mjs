@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { Inbox } from "opus-ipc/lib/inbox.js";
 
 const [A, B, BOOT] = [Buffer.alloc(32, "a"), Buffer.alloc(32, "b"), 2 ** 40];
-const [GAP, LAST, DIRECT, MORE, NOTICE] = [2, 4, 8, 32, 64];
+const [GAP, LAST, DIRECT, MORE, NOTICE, MARKED] = [2, 4, 8, 32, 64, 128];
 
 /** Returns the texts of the resulting messages, with `!` before each gap. */
 function push(inbox, ...items) {
@@ -36,6 +36,15 @@ test("resumes before a partial message and drops replays", () => {
 test("end marker and restart are neither message nor gap", () => {
   const items = [[A, 1, 0, ""], [A, 2, LAST, ""], [A, BOOT + 1, 0, "x"]];
   assert.deepEqual(push(new Inbox(), ...items), ["", "x"]);
+});
+
+test("a marked stream repeats nothing after a restart", () => {
+  const mark = (offset) => `stream 1${String.fromCharCode(offset).padStart(8, "\0")}`.padEnd(40);
+  const inbox = new Inbox();
+  push(inbox, [A, 1, MARKED, `one${mark(0)}`], [A, 2, MORE, "t"]);
+  const again = [[A, BOOT + 1, MARKED | GAP, `one${mark(0)}`], [A, BOOT + 2, MORE, "t"]];
+  assert.deepEqual(push(inbox, ...again, [A, BOOT + 3, 0, "wo"]), ["two"]);
+  assert.deepEqual(push(inbox, [A, 2 * BOOT + 1, MARKED, `x${mark(4)}`]), ["!x"]);
 });
 
 test("an oversized message becomes a gap", () => {

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import os
 import time
+from functools import partial
 from typing import Any, Callable, Coroutine, TypeVar
 
 from ._connection import CREDIT, RETRY_S, Connection, Signal, Stream, Wire, patiently
@@ -27,6 +28,8 @@ ABORT_S = 2
 CREDIT_STEP = 64
 # Time for a restarted node to reach the senders. After that, their last messages may be missing.
 CONFIRM_S = 30
+# Minimum wait for a source that is not listed, because its frames can overtake its entry.
+LISTING_S = 3
 
 
 class Attachment:
@@ -52,6 +55,7 @@ class Attachment:
         self._closing: asyncio.Future[None] | None = None
         self._is_complete_group = False
         self._has_sent = False
+        self._has_source = False
         self._on_close: Callable[[], None] = lambda: None
         self._grant: Callable[[int], None] = lambda least: None
 
@@ -89,7 +93,8 @@ class Attachment:
                 # Where senders without a position resume.
                 params["sent_unix_ms"] = int(time.time() * 1000)
                 params["since_ms"] = round((time.monotonic() - self._attached_at) * 1000)
-            params.update(notices=params["as"] in ("sink", "peer") or None)
+            receives = params["as"] in ("sink", "peer") or None
+            params.update(notices=receives, marks=receives)
             if self._task and params["as"] != "sink":
                 params["after"] = self._outbox.after(self.id)
             reply = await connection.call("app.attach", params)
@@ -124,6 +129,8 @@ class Attachment:
     async def _serve(self, session: Session) -> None:
         """Moves frames until the connection or the attachment ends."""
         jobs = [self._listen, self._outbox.send_all, self._outbox.confirm_all]
+        if self._inbox.stops_at_end and self._params["as"] == "sink":
+            jobs += [self._watch_source, self._await_source]
         tasks = [asyncio.ensure_future(job(session)) for job in jobs]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -143,6 +150,33 @@ class Attachment:
         """Returns or raises when the attachment ends. The stream of its lease ends with it."""
         async for _ in Stream(session.connection, "lease.watch", {"att": session.att}):
             pass
+
+    async def _watch_source(self, session: Session) -> None:
+        self._has_source = False
+        # The end of the attachment also ends `_listen`, which knows the cause.
+        with contextlib.suppress(Error):
+            async for item in Stream(session.connection, "membership.watch", {"att": session.att}):
+                if item.get("as") == "source":
+                    self._has_source = item["state"] != "gone"
+                    self._changed.notify()
+        await asyncio.Event().wait()
+
+    async def _await_source(self, _: Session) -> None:
+        """Ends a stream whose source has left in its middle, and stays away for `patience`."""
+        inbox = self._inbox
+
+        def is_starved() -> bool:
+            return inbox.count > 0 and not (inbox.ended or inbox.messages or self._has_source)
+
+        def has_moved(count: int) -> bool:
+            return inbox.count != count or not is_starved()
+
+        while True:
+            await self._changed.until(is_starved)
+            count, patience = inbox.count, max(self._patience, LISTING_S)
+            if not await self._changed.until(partial(has_moved, count), patience):
+                inbox.abandon()
+                self._changed.notify()
 
     async def _reattach(self) -> Session:
         """Tries until it succeeds or is refused for good. Operations fail after `patience`."""
@@ -241,6 +275,8 @@ class Attachment:
                 # The reply means that another program can become the source.
                 with contextlib.suppress(Error, asyncio.TimeoutError):
                     await asyncio.wait_for(self._session.call("app.detach"), ABORT_S)
+            if is_clean:
+                self._outbox.check_receivers()
         finally:
             self._abort()
             if self._task:
@@ -286,8 +322,12 @@ class Sender(Attachment):
         await self._outbox.push(data, to)
 
     async def flush(self) -> None:
-        """Waits until all receivers of a complete application have the messages sent so far."""
+        """Waits until all receivers of a complete application have the messages sent so far.
+
+        Raises `Refused` with the code `slow_consumer` if one was left behind since the last flush.
+        """
         await self._flush()
+        self._outbox.check_receivers()
 
 
 class Receiver(Attachment):

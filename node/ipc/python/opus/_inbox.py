@@ -8,7 +8,8 @@ from typing import Any
 
 from ._types import Frame
 
-GAP, LAST, DIRECT, DUPLICATE, MORE, NOTICE = 2, 4, 8, 16, 32, 64
+GAP, LAST, DIRECT, DUPLICATE, MORE, NOTICE, MARKED = 2, 4, 8, 16, 32, 64, 128
+MARK_BYTES = 40
 MESSAGE_BYTES_MAX = 1 << 20
 # Credit stops at either limit, until the program reads.
 QUEUE_MAX, QUEUE_BYTES_MAX = 256, 4 << 20
@@ -33,6 +34,11 @@ class _Track:
     # Whether an empty frame has reported a gap since the latest frame.
     is_reported: bool = False
     parts: bytearray = field(default_factory=bytearray)
+    # The id of its stream, if a mark has named it.
+    stream: bytes | None = None
+    # A frame's offset in that stream less its sequence number, and the offset of the next message.
+    shift: int = 0
+    offset: int = 0
 
 
 class Inbox:
@@ -44,6 +50,9 @@ class Inbox:
         self.is_complete = False
         self.stops_at_end = False
         self.ended = False
+        # Messages so far, and the sender of the latest frame.
+        self.count = 0
+        self._source = b""
         self._bytes = 0
         self._tracks: dict[tuple[bytes, bool], _Track] = {}
         # Senders that may have sent more while this receiver was away.
@@ -67,6 +76,19 @@ class Inbox:
         is_same_run = not is_direct and seq >> BOOT_BITS == track.seq >> BOOT_BITS
         if is_same_run and seq <= track.seq:
             return
+        mark = b""
+        if flags & MARKED:
+            data, mark = data[:-MARK_BYTES], data[-MARK_BYTES:]
+        if mark and self._follow_mark(track, seq, mark):
+            flags, is_same_run = flags & ~GAP, True
+        elif not (mark or is_same_run):
+            track.stream = None
+        self._source = source
+        if track.stream:
+            if seq + track.shift < track.offset:
+                track.seq = seq
+                return
+            flags &= ~DUPLICATE
         # Kept frames come without the end marks between them.
         may_jump = not is_same_run or track.ended or 0 < track.count <= self._last
         jumped = seq != track.seq + 1 and (track.parts or not may_jump)
@@ -83,6 +105,7 @@ class Inbox:
             if flags & MORE:
                 return
             data, track.parts = bytes(track.parts), bytearray()
+        track.offset = seq + track.shift + 1
         if len(data) > MESSAGE_BYTES_MAX:
             track.gap = True
         elif data or not track.ended:  # An empty last frame only marks the end.
@@ -90,10 +113,32 @@ class Inbox:
             self.messages.append(Frame(data, source, seq, track.gap, is_direct, is_duplicate))
             self._bytes += len(data)
             track.gap, track.count = False, track.count + 1
+            self.count += 1
         if track.gap and track.ended and self.is_complete and not is_direct:
             track.gap = False
             self._push_gap(source)
         self.ended = track.ended and self.stops_at_end
+
+    def _follow_mark(self, track: _Track, seq: int, mark: bytes) -> bool:
+        """Returns whether the marked frame continues the stream, or repeats a part of it."""
+        stream, offset = mark[:8], int.from_bytes(mark[8:16], "big")
+        track.shift = offset - seq
+        if stream != track.stream:
+            # A receiver of one stream must not take two for it.
+            is_another = offset == 0 or track.stream is not None
+            track.gap |= is_another and self.stops_at_end and self.count > self._last
+            track.stream, track.offset = stream, offset
+        elif seq >> BOOT_BITS != track.seq >> BOOT_BITS:
+            # The sender repeats an unfinished message from its start.
+            track.seq, track.parts = seq - 1, bytearray()
+            track.gap |= offset > track.offset
+            return True
+        return False
+
+    def abandon(self) -> None:
+        """Ends a stream whose source is gone, with a gap."""
+        self._push_gap(self._source)
+        self.ended = True
 
     def expect_confirmations(self) -> None:
         """After an absence, each unended stream needs a frame or a notice."""

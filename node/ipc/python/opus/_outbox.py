@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import time
 from collections import deque
 from dataclasses import dataclass
@@ -21,6 +22,8 @@ BATCH_MAX, BATCH_BYTES_MAX = 256, 512 << 10
 KEPT_MAX, KEPT_BYTES_MAX = 16_384, 16 << 20
 # Pause between flushes.
 FLUSH_S = 0.02
+# The end of a mark: an unknown length, and no digest.
+MARK_END = b"\xff" * 8 + bytes(16)
 
 
 @dataclass(eq=False)
@@ -48,6 +51,8 @@ class _Message:
     again: bool = False
     # Sender's id, sequence number and time of its last frame, unless it is direct.
     sent: tuple[bytes, int, float] | None = None
+    # The number of the stream's frames before it, once a node has been given it.
+    offset: int | None = None
 
 
 def _has_ended(error: Refused, to: bytes | None) -> bool:
@@ -74,6 +79,9 @@ class Outbox:
         self._wanted = 0
         # The last frame that will not be sent again.
         self._settled: tuple[bytes, int, float] | None = None
+        # The last frame that a receiver was left without, and the last one reported.
+        self._behind = self._reported = 0
+        self._begin_stream()
 
     def push(self, data: bytes, to: bytes | None, last: bool = False) -> asyncio.Future[None]:
         """Queues a message. The result completes when the node has accepted it."""
@@ -93,11 +101,21 @@ class Outbox:
         oldest = self._kept or self._waiting
         return not oldest or oldest[0].number > number
 
+    def check_receivers(self) -> None:
+        """Raises if a receiver was left behind since the last check."""
+        if self._behind > self._reported:
+            self._reported = self._behind
+            hint = "to wait longer, raise stall_ms or patience_ms in the spec's [delivery]"
+            msg = "a receiver was left behind, and may lack messages"
+            raise Refused("slow_consumer", msg, hint)
+
     def rewind(self) -> None:
         """Queues the unacknowledged messages again, after the end of a session."""
         self._waiting.extendleft(reversed(self._kept))
         self._kept.clear()
         self._kept_bytes = 0
+        offsets = (message.offset for message in self._waiting if message.offset is not None)
+        self._offset, self._is_marked = next(offsets, self._offset), False
 
     def after(self, own_id: bytes) -> dict[str, Any] | None:
         """Returns the frame after which `rewind` continues. A receiver without it has a gap."""
@@ -110,6 +128,8 @@ class Outbox:
         """Fails and drops the messages whose `send` is still waiting."""
         failed = {message for message in self._waiting if not message.accepted.done()}
         self._waiting = deque(message for message in self._waiting if message not in failed)
+        if any(message.offset is not None for message in failed):
+            self._begin_stream()
         for message in failed:
             message.accepted.set_exception(error)
 
@@ -130,14 +150,21 @@ class Outbox:
             )
             count = len(self._kept)
             try:
-                await session.call("frames.flush")
+                reply = await session.call("frames.flush")
             except Refused as error:
                 raise Interrupted(error.msg) if _has_ended(error, None) else error from None
+            self._behind = max(self._behind, reply.get("left_behind", 0))
             for _ in range(count):
                 message = self._kept.popleft()
                 self._kept_bytes -= len(message.data)
                 self._settled = message.sent or self._settled
             self._changed.notify()
+
+    def _begin_stream(self) -> None:
+        """Also after dropping a message that may have left, whose offset no other one may take."""
+        self._stream, self._offset, self._is_marked = os.urandom(8), 0, False
+        for message in (*self._kept, *self._waiting):
+            message.offset = None
 
     def _fill(self) -> float:
         return max(len(self._kept) / KEPT_MAX, self._kept_bytes / KEPT_BYTES_MAX)
@@ -163,14 +190,17 @@ class Outbox:
         if len(first.data) > step:
             calls = [[first.data[at : at + step]] for at in range(0, len(first.data), step)]
         params = {"to": first.to, "last": first.last or None, "again": first.again or None}
-        for message in batch:
-            message.again = True
+        start = self._offset
+        for offset, message in enumerate(batch, start):
+            message.again, message.offset = True, None if first.to else offset
         for index, data in enumerate(calls):
             more = index + 1 < len(calls)
             try:
                 end = await self._send(session, data=data, more=more or None, **params)
             except Refused as refused:
                 error = refused
+                if not first.to and (params["again"] or self._offset != start):
+                    self._begin_stream()
                 if index > 0 and refused.code != "not_found":
                     # The next message must not continue this one.
                     session.connection.close(Interrupted(f"a message was cut: {refused}"))
@@ -186,7 +216,12 @@ class Outbox:
         began = time.monotonic()
         while True:
             try:
-                reply = await session.call("frames.send", **params)
+                mark = None
+                if not (self._is_marked or params["to"]):
+                    mark = self._stream + self._offset.to_bytes(8, "big") + MARK_END
+                reply = await session.call("frames.send", mark=mark, **params)
+                if reply["n"] and not params["to"]:
+                    self._offset, self._is_marked = self._offset + reply["n"], True
                 if not (self._settled or params["to"]):
                     self._settled = session.id, reply["seq"] - 1, time.monotonic()
                 params["data"] = params["data"][reply["n"] :]

@@ -125,6 +125,34 @@ class Feeds(Case):
         subprocess.run([sys.executable, "-c", code], check=True, timeout=TIMEOUT_S)
         self.assertEqual([frame.data for frame in frames.result(TIMEOUT_S)], [b"bye"])
 
+    def test_flush_raises_once_for_a_receiver_that_is_left_behind(self):
+        tables = f"{COMPLETE}[delivery]\nstall_ms = 600\n"
+        publisher, idle = self.feed(self.a, self.b, tables)
+        for _ in range(600):
+            publisher.send(b"unread")
+        self.assertEqual(self.refusal(publisher.flush).code, "slow_consumer")
+        publisher.flush()
+        self.assertEqual(self.refusal(publisher.close).code, "slow_consumer")
+        idle.close()
+
+    def broken_feed(self, node):
+        """Returns the name and the subscriber of a feed that has broken off."""
+        publisher, subscriber = self.feed(self.a, node, follow=False)
+        publisher.send(b"first")
+        self.assertEqual(data(subscriber, 1), [b"first"])
+        publisher.__exit__(RuntimeError, None, None)
+        return publisher.app, subscriber
+
+    def test_second_attempt_is_a_gap_for_a_receiver_of_one_stream(self):
+        app, subscriber = self.broken_feed(self.b)
+        with self.a.publish(app) as again:
+            again.send(b"again")
+        self.assertEqual([(frame.data, frame.gap) for frame in subscriber], [(b"again", True)])
+
+    def test_receiver_of_one_stream_ends_without_its_source(self):
+        _, subscriber = self.broken_feed(self.connect("b", patience=1))
+        self.assertEqual([(frame.data, frame.gap) for frame in subscriber], [(b"", True)])
+
     def test_long_messages_arrive_whole(self):
         publisher, subscriber = self.feed(self.a, self.b)
         messages = [random.Random(n).randbytes(n) for n in (65536, 65537, 1 << 20, 1)]
@@ -262,13 +290,8 @@ class Restarts(Case):
 
     def test_publisher_resends_unacknowledged_messages(self):
         frames = self.restart_during(*self.feed(self.b, self.a))
-        seen = []
-        for frame in frames:
-            if int(frame.data[:3]) < len(seen):
-                self.assertTrue(frame.duplicate)
-            else:
-                seen.append(int(frame.data[:3]))
-        self.assertEqual(seen, list(range(600)))
+        self.assertEqual([int(frame.data[:3]) for frame in frames], list(range(600)))
+        self.assertFalse(any(frame.gap or frame.duplicate for frame in frames))
 
     def patient(self):
         return "[delivery]\npatience_ms = 30000\n"

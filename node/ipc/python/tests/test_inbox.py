@@ -2,7 +2,7 @@
 
 import unittest
 
-from opus._inbox import DIRECT, GAP, LAST, MORE, NOTICE, Inbox
+from opus._inbox import DIRECT, GAP, LAST, MARKED, MORE, NOTICE, Inbox
 
 A, B, BOOT = b"a" * 32, b"b" * 32, 1 << 40
 
@@ -33,6 +33,16 @@ class InboxTest(unittest.TestCase):
     def test_end_marker_and_restart_are_neither_message_nor_gap(self):
         got = push(Inbox(), (A, 1, 0, b""), (A, 2, LAST, b""), (A, BOOT + 1, 0, b"x"))
         self.assertEqual(got, [(b"", False), (b"x", False)])
+
+    def test_marked_stream_repeats_nothing_after_a_restart(self):
+        def mark(offset):
+            return b"stream 1" + offset.to_bytes(8, "big") + bytes(24)
+
+        inbox = Inbox()
+        push(inbox, (A, 1, MARKED, b"one" + mark(0)), (A, 2, MORE, b"t"))
+        again = (A, BOOT + 1, MARKED | GAP, b"one" + mark(0)), (A, BOOT + 2, MORE, b"t")
+        self.assertEqual(push(inbox, *again, (A, BOOT + 3, 0, b"wo")), [(b"two", False)])
+        self.assertEqual(push(inbox, (A, 2 * BOOT + 1, MARKED, b"x" + mark(4))), [(b"x", True)])
 
     def test_oversized_message_becomes_a_gap(self):
         parts = [(A, seq, MORE, bytes(65536)) for seq in range(1, 40)]

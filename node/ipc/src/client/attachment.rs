@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc, Mutex, MutexGuard,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{SystemTime, UNIX_EPOCH},
 };
@@ -16,7 +16,7 @@ use tokio::{
 
 use super::{
     CallError, Client, Items, call_on, connection::Connection, received::Received, sealed::Sealing,
-    watch_on,
+    sender::left_behind, watch_on,
 };
 use crate::{
     message::{
@@ -40,6 +40,8 @@ pub struct Attachment {
     received: Mutex<Received>,
     /// The readiness that a replica last reported.
     is_ready: AtomicBool,
+    /// The last frame for which a flush has failed.
+    reported_behind: AtomicU64,
     /// For each flow: a long message holds the lock exclusively, all other sends share it.
     pub(super) turns: [RwLock<()>; 16],
     /// End-to-end encryption state, if enabled.
@@ -69,6 +71,7 @@ impl Client {
             attached: Mutex::new(attached),
             received: Mutex::default(),
             is_ready: AtomicBool::new(true),
+            reported_behind: AtomicU64::new(0),
             turns: Default::default(),
             sealing: None,
         })
@@ -88,8 +91,15 @@ impl Attachment {
     }
 
     /// Waits until every joined sink has acknowledged all frames sent so far.
+    ///
+    /// Errors: `slow_consumer` if a receiver was left behind since the last flush. The attachment
+    /// stays usable.
     pub async fn flush(&self) -> Result<(), CallError> {
-        self.call(|att| FramesFlush { att, flow: None }).await?;
+        let flushed = self.call(|att| FramesFlush { att, flow: None }).await?;
+        let behind = flushed.left_behind.unwrap_or(0);
+        if self.reported_behind.fetch_max(behind, Ordering::Relaxed) < behind {
+            return Err(left_behind());
+        }
         Ok(())
     }
 

@@ -1,8 +1,9 @@
 //! Receives one flow, across restarts of the node.
 
-use std::time::Duration;
+use std::{future::pending, time::Duration};
 
-use tokio::time::{Instant, sleep, timeout_at};
+use opus_core::NodeId;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
     CallError, Client, Items, retry,
@@ -10,7 +11,8 @@ use super::{
     tracker::{Arrival, Counts, Tracker, Warning},
 };
 use crate::message::{
-    AppDetach, As, AttachParams, Code, Frame, FramesRecv, Value, attach::POSITIONS_MAX,
+    AppDetach, As, AttachParams, Code, Frame, FramesRecv, MemberEvent, MemberState,
+    MembershipWatch, Value, attach::POSITIONS_MAX, stream::FramesConfirm,
 };
 
 /// Frames in flight from the node: 60 of 64 KiB and their headers fit a client's 4 MiB.
@@ -21,6 +23,10 @@ const REATTACH_DELAY: Duration = Duration::from_millis(100);
 
 /// Time for a restarted node to reach the sources, before [`Warning::Unconfirmed`].
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Minimum wait for a source that is not listed. Its frames can arrive before its entry, and its
+/// departure before its last frames.
+const LISTING_DELAY: Duration = Duration::from_secs(3);
 
 /// A receiving attachment, and its position in the stream of each source.
 #[derive(Debug)]
@@ -36,6 +42,13 @@ pub struct Receiver {
     first_attached: Instant,
     /// When to report the streams that are still unconfirmed.
     confirm_by: Option<Instant>,
+    /// Present while the attachment lasts, if the application has a single source.
+    members: Option<Items<MemberEvent>>,
+    has_many_senders: bool,
+    /// The source that the node lists.
+    listed: Option<NodeId>,
+    /// When to report that the source of an open stream is gone, unless it or a frame arrives.
+    return_by: Option<Instant>,
 }
 
 impl Receiver {
@@ -47,7 +60,7 @@ impl Receiver {
         mut params: AttachParams,
         flow: u8,
     ) -> Result<Self, CallError> {
-        params.notices = true;
+        (params.notices, params.marks) = (true, true);
         // The node owes frames from the request on, and its reply may be slow.
         let first_attached = Instant::now();
         let attached = client.attach_with(params.clone()).await?.attached();
@@ -68,6 +81,10 @@ impl Receiver {
             frames: None,
             first_attached,
             confirm_by: None,
+            members: None,
+            has_many_senders: has_many_senders(&spec),
+            listed: None,
+            return_by: None,
         };
         receiver.open().await?;
         Ok(receiver)
@@ -84,20 +101,40 @@ impl Receiver {
                 Box::pin(self.reattach()).await?;
                 continue;
             };
-            let item = match self.confirm_by {
-                Some(at) => timeout_at(at, frames.next()).await.ok(),
-                None => Some(frames.next().await),
+            let members = &mut self.members;
+            let member = async {
+                match members {
+                    Some(members) => members.next().await,
+                    None => pending().await,
+                }
             };
+
             let mut arrival = Arrival::default();
-            match item {
-                Some(Some(Ok(frame))) => arrival = self.tracker.take(frame),
-                Some(Some(Err(error))) if !error.is_transient() => return Err(error),
-                Some(Some(Err(_)) | None) => self.frames = None,
-                None => {
+            tokio::select! {
+                // A reader that has paused takes its frames first, whatever the time.
+                biased;
+                item = frames.next() => {
+                    match item {
+                        Some(Ok(frame)) => arrival = self.tracker.take(frame),
+                        Some(Err(error)) if !error.is_transient() => return Err(error),
+                        Some(Err(_)) | None => self.frames = None,
+                    }
+                    self.return_by = None;
+                    self.review_source();
+                }
+                item = member => {
+                    self.on_member(item);
+                    self.review_source();
+                }
+                () = sleep_if(self.confirm_by) => {
                     self.confirm_by = None;
                     if self.tracker.has_unconfirmed() {
                         arrival.warnings.push(Warning::Unconfirmed);
                     }
+                }
+                () = sleep_if(self.return_by) => {
+                    self.return_by = None;
+                    arrival.warnings.push(Warning::SourceGone);
                 }
             }
             if arrival != Arrival::default() {
@@ -111,6 +148,19 @@ impl Receiver {
         self.tracker.finish()
     }
 
+    /// Tells the source that this receiver, which attached with `confirms`, has stored the stream
+    /// that has ended. Without that, the source counts it as left behind. Ends the attachment.
+    ///
+    /// Errors: the node has stopped since the last frame.
+    pub async fn confirm(self) -> Result<(), CallError> {
+        let params = FramesConfirm { att: self.att };
+        tokio::select! {
+            biased;
+            () = self.client.lost() => Err(CallError::Lost(None)),
+            confirmed = self.client.call(&params) => confirmed.map(drop),
+        }
+    }
+
     /// The full name of the application.
     pub fn app(&self) -> &str {
         &self.params.app
@@ -121,9 +171,38 @@ impl Receiver {
         self.is_complete
     }
 
+    /// Whether several sources send at once, so that no stream ends the application's.
+    pub fn has_many_senders(&self) -> bool {
+        self.has_many_senders
+    }
+
     /// What was received and missed so far.
     pub fn counts(&self) -> &Counts {
         &self.tracker.counts
+    }
+
+    fn on_member(&mut self, item: Option<Result<MemberEvent, CallError>>) {
+        match item {
+            Some(Ok(MemberEvent::Member(member))) if member.role == As::Source => {
+                if member.state != MemberState::Gone {
+                    self.listed = Some(member.id);
+                } else if self.listed == Some(member.id) {
+                    self.listed = None;
+                }
+            }
+            Some(Ok(_)) => {}
+            Some(Err(_)) | None => self.members = None,
+        }
+    }
+
+    /// Starts the wait for a source that is not listed in mid-stream, or ends it.
+    fn review_source(&mut self) {
+        let open = self.tracker.open_source();
+        if open.is_none() || open == self.listed || self.members.is_none() {
+            self.return_by = None;
+        } else if self.return_by.is_none() {
+            self.return_by = Instant::now().checked_add(self.client.patience().max(LISTING_DELAY));
+        }
     }
 
     /// Calls by id, not through an `Attachment`, which would hide a lost connection.
@@ -137,6 +216,17 @@ impl Receiver {
             Err(CallError::Lost(_)) => None,
             frames => Some(frames?),
         };
+
+        (self.members, self.listed, self.return_by) = (None, None, None);
+        if self.frames.is_some() && !self.has_many_senders {
+            // An error also ends the frames, which report it.
+            self.members = self
+                .client
+                .watch(&MembershipWatch { att: self.att })
+                .await
+                .ok();
+        }
+        self.review_source();
         Ok(())
     }
 
@@ -167,5 +257,12 @@ impl Receiver {
             self.confirm_by = Some(Instant::now() + CONFIRM_TIMEOUT);
         }
         self.open().await
+    }
+}
+
+async fn sleep_if(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => pending().await,
     }
 }

@@ -2,13 +2,14 @@
 //!
 //! A batch is *accepted* when the node has buffered it, and *confirmed* when a flush has shown that
 //! the sinks have it. A crash of the node loses accepted frames, so the sender keeps each batch
-//! until it is confirmed. After attaching again, it resends them as possible duplicates.
+//! until it is confirmed. After attaching again, it resends them, with a mark by which a
+//! [`Receiver`](super::Receiver) drops those that it has.
 //! It also names the last confirmed frame, so that a sink which was left behind sees a gap.
 //! Of a file, it keeps only the position.
 
 mod window;
 
-use std::{fmt, time::Duration};
+use std::{collections::BTreeMap, fmt, time::Duration};
 
 use bytes::Bytes;
 use futures::{
@@ -19,7 +20,7 @@ use futures::{
 use tokio::time::{Instant, sleep};
 
 use self::window::KeptBatches;
-use super::{Batch, CallError, Client};
+use super::{Batch, CallError, Client, stream::SentStream};
 use crate::{
     message::{
         After, AppDetach, AttachParams, Attached, Code, Fault, Flushed, FramesFlush, FramesSend,
@@ -51,8 +52,8 @@ pub struct SendTotals {
     pub first: Option<u64>,
     /// Sequence number of the latest accepted frame.
     pub last: Option<u64>,
-    /// Whether a receiver has not confirmed some frame within the spec's patience. It catches up
-    /// from kept frames, or sees a gap.
+    /// Whether a receiver may lack frames: it has not confirmed them within the spec's patience,
+    /// and has not reported since that it has the whole stream.
     pub left_behind: bool,
 }
 
@@ -78,6 +79,23 @@ pub struct Sender {
     /// When a group first refused frames since it last accepted some.
     busy_since: Option<Instant>,
     file: Option<SentFile>,
+    stream: SentStream,
+    /// Frames of the stream, including those that are not sent again yet.
+    frames: u64,
+    receipts: SenderReceipts,
+}
+
+/// What the flushes have reported about the receivers.
+#[derive(Debug, Default)]
+struct SenderReceipts {
+    /// The latest flush of the present attachment.
+    latest: Flushed,
+    /// See [`Sender::receivers`]. A restarted node has forgotten these.
+    earlier: BTreeMap<String, bool>,
+    /// The last frame that a receiver lacked at the end of an earlier attachment.
+    earlier_behind: Option<u64>,
+    /// The last frame for which [`Sender::flush`] has failed.
+    reported_behind: Option<u64>,
 }
 
 /// The file that a sender has begun. Offsets count its payload bytes.
@@ -90,6 +108,8 @@ struct SentFile {
     offset_max: u64,
     /// Whether the current attachment has declared it.
     is_declared: bool,
+    /// See [`Sender::await_receivers`].
+    awaited: Option<(u64, Duration)>,
 }
 
 impl Sender {
@@ -115,6 +135,9 @@ impl Sender {
             flush: Fuse::terminated(),
             busy_since: None,
             file: None,
+            stream: SentStream::new(),
+            frames: 0,
+            receipts: SenderReceipts::default(),
         })
     }
 
@@ -136,21 +159,32 @@ impl Sender {
     }
 
     /// Waits until all messages so far are confirmed.
+    ///
+    /// Errors: also `slow_consumer` if a receiver was left behind since the last flush. The sender
+    /// stays usable then.
     pub async fn flush(&mut self) -> Result<(), CallError> {
         while !self.is_settled() {
             let step = self.progress().await;
             self.recover(step).await?;
         }
+
+        let behind = self.receipts.behind();
+        if behind > self.receipts.reported_behind {
+            self.receipts.reported_behind = behind;
+            return Err(left_behind());
+        }
         Ok(())
     }
 
     /// Ends the stream, waits until all of it is confirmed, and ends the attachment.
+    ///
+    /// Errors: those of [`Sender::flush`].
     pub async fn close(mut self) -> Result<SendTotals, CallError> {
         self.enqueue(Batch::end()).await?;
-        self.flush().await?;
+        let flushed = self.flush().await;
         let totals = self.totals;
         self.detach().await;
-        Ok(totals)
+        flushed.map(|()| totals)
     }
 
     /// Starts sending `batch`, and keeps it even after an error. Requires [`Sender::has_room`].
@@ -165,9 +199,11 @@ impl Sender {
             self.window.push(batch.clone());
         }
 
+        self.frames += batch.frames.len() as u64;
         if is_repeated {
             self.totals.resent += batch.messages();
         } else {
+            self.stream.add(&batch);
             self.totals.frames += batch.messages();
             self.totals.bytes += batch.bytes as u64;
         }
@@ -184,6 +220,15 @@ impl Sender {
             bytes,
             ..SentFile::default()
         });
+        self.stream.bytes.get_or_insert(bytes);
+    }
+
+    /// After [`Sender::begin_file`], keeps the file open until `count` nodes have begun to receive
+    /// it, for up to `wait`. Its end is not confirmed before.
+    pub fn await_receivers(&mut self, count: u64, wait: Duration) {
+        if let Some(file) = &mut self.file {
+            file.awaited = Some((count, wait));
+        }
     }
 
     /// After [`Sender::reattach`], returns the offset from which the program must send the same
@@ -191,6 +236,8 @@ impl Sender {
     pub fn rewind_file(&mut self) -> Option<u64> {
         let file = self.file.as_mut()?;
         file.offset = file.offset.saturating_sub(self.window.bytes);
+        self.frames -= self.window.frames();
+        self.stream.offset = self.frames;
         self.window.clear();
         Some(file.offset)
     }
@@ -215,9 +262,8 @@ impl Sender {
             confirmed = &mut self.flush => {
                 let (batches, flushed) = confirmed?;
                 self.window.confirm(batches);
-                if let (Some(seq), Some(first)) = (flushed.left_behind, self.totals.first) {
-                    self.totals.left_behind |= seq >= first;
-                }
+                self.receipts.latest = flushed;
+                self.totals.left_behind = self.receipts.behind().is_some();
                 Ok(())
             }
             error = &mut self.ended => Err(error),
@@ -257,6 +303,7 @@ impl Sender {
             return Err(Fault::new(Code::BadRequest, msg).into());
         }
 
+        self.stream.offset = self.frames - self.window.frames();
         let batches = self.window.rewind();
         let messages = batches.iter().map(Batch::messages).sum();
         self.totals.resent += messages;
@@ -269,9 +316,10 @@ impl Sender {
         Ok(messages)
     }
 
-    /// Drops the unconfirmed batches, because they are out of date.
+    /// Drops the unconfirmed batches, because they are out of date. Another stream follows.
     pub fn forget(&mut self) {
         self.window = KeptBatches::default();
+        (self.stream, self.frames) = (SentStream::new(), 0);
     }
 
     /// Ends the attachment. Its frames stay on their way.
@@ -304,6 +352,15 @@ impl Sender {
     /// What was sent so far.
     pub fn totals(&self) -> SendTotals {
         self.totals
+    }
+
+    /// The peer ids of the nodes that have begun the stream, ended it or fallen behind, and whether
+    /// each has it whole. A node reports at most 256.
+    pub fn receivers(&self) -> BTreeMap<String, bool> {
+        let mut receivers = self.receipts.earlier.clone();
+        let latest = self.receipts.latest.receivers.iter();
+        receivers.extend(latest.map(|line| (line.node.clone(), line.whole)));
+        receivers
     }
 
     /// Payload bytes that are confirmed.
@@ -358,6 +415,11 @@ impl Sender {
         if let Some(file) = &mut self.file {
             file.is_declared = false;
         }
+
+        self.stream.is_marked = false;
+        self.receipts.earlier = self.receivers();
+        self.receipts.earlier_behind = self.receipts.behind();
+        self.receipts.latest = Flushed::default();
         Ok(())
     }
 
@@ -367,7 +429,9 @@ impl Sender {
             self.declare(file).await?;
         }
 
+        let mark = self.stream.mark(&batch);
         let mut params = FramesSend::of(self.attached.att, batch.frames, batch.last);
+        params.mark = mark.map(|mark| mark.encode());
         params.flow = (self.flow != 0).then_some(self.flow);
         (params.more, params.again) = (batch.more, again);
         let answer = self.client.begin(&params).await?;
@@ -378,7 +442,18 @@ impl Sender {
     /// Declares the unconfirmed part of the file, which is all that this attachment will send.
     async fn declare(&mut self, file: SentFile) -> Result<(), CallError> {
         let confirmed = self.confirmed_bytes();
+        let finished = self
+            .receivers()
+            .into_values()
+            .filter(|&is_whole| is_whole)
+            .count();
         let params = BeginFile {
+            receivers: file
+                .awaited
+                .map(|(count, _)| count.saturating_sub(finished as u64)),
+            wait_ms: file
+                .awaited
+                .and_then(|(_, wait)| wait.as_millis().try_into().ok()),
             att: self.attached.att,
             flow: (self.flow != 0).then_some(self.flow),
             bytes: file.bytes.saturating_sub(confirmed),
@@ -425,6 +500,12 @@ impl Sender {
     }
 }
 
+impl SenderReceipts {
+    fn behind(&self) -> Option<u64> {
+        self.latest.left_behind.max(self.earlier_behind)
+    }
+}
+
 impl fmt::Debug for Sender {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut fields = f.debug_struct("Sender");
@@ -432,6 +513,13 @@ impl fmt::Debug for Sender {
             .field("attached", &self.attached)
             .finish_non_exhaustive()
     }
+}
+
+/// The error of a flush that has gone on without a receiver.
+pub(super) fn left_behind() -> CallError {
+    let msg = "a receiver was left behind, and may lack messages";
+    let help = "to wait longer, raise stall_ms or patience_ms in the spec's [delivery]";
+    Fault::new(Code::SlowConsumer, msg).help(help).into()
 }
 
 /// The node ends the membership stream together with its attachment.

@@ -1,12 +1,14 @@
-//! Follows the sequence of each source: finds gaps and restarts, and joins long messages.
+//! Follows the sequence of each source: finds gaps and breaks, drops the frames that a stream
+//! repeats, and joins long messages.
 
 use std::{collections::BTreeMap, fmt, mem};
 
 use bytes::Bytes;
 use opus_core::NodeId;
 
+use super::stream::{Mismatch, ReceivedStream};
 use crate::{
-    message::{Frame, Resume},
+    message::{Frame, Resume, stream::StreamMark},
     wire::MESSAGE_MAX,
 };
 
@@ -29,9 +31,16 @@ pub struct Counts {
     pub gaps: u64,
     /// Missing frames; 1 for a gap of unknown length.
     pub missing: u64,
-    /// How often a source continued with a new sequence, without having ended its old one.
+    /// How often a source continued with a new sequence, without having ended its old one, and
+    /// without a mark that joins the two.
     pub restarts: u64,
-    /// Frames that their source marked as possible duplicates.
+    /// Streams that gave way to another one before their end.
+    pub abandoned: u64,
+    /// Streams that differed from their length or digest.
+    pub mismatches: u64,
+    /// The declared length of the latest stream, bytes.
+    pub declared: Option<u64>,
+    /// Frames that their source marked as possible duplicates, and that no mark rules out.
     pub duplicates: u64,
     /// Sequence number of the first message.
     pub first: Option<u64>,
@@ -70,6 +79,13 @@ pub enum Warning {
     Oversized(u64),
     /// The receiver was away, and has not reached a source since. Its last frames may be missing.
     Unconfirmed,
+    /// A stream has broken off, and another one begins at this number.
+    Abandoned(u64),
+    /// The stream that has just ended is not the one that its sender has stated.
+    Differs(Mismatch),
+    /// The only source has left before the end of its stream, and has stayed away for the client's
+    /// patience.
+    SourceGone,
 }
 
 impl fmt::Display for Warning {
@@ -86,6 +102,15 @@ impl fmt::Display for Warning {
                 "possible gap: a source has been unreachable since this node restarted, and had \
                  not ended its stream",
             ),
+            Self::Abandoned(seq) => write!(f, "the source broke off and began again at {seq}"),
+            Self::Differs(Mismatch::Length { stated, received }) => write!(
+                f,
+                "the file has {stated} bytes, but the stream ended after {received}"
+            ),
+            Self::Differs(Mismatch::Digest) => {
+                f.write_str("the stream differs from the digest of its source")
+            }
+            Self::SourceGone => f.write_str("the source has left before the end of its stream"),
         }
     }
 }
@@ -123,6 +148,8 @@ struct SourceState {
     partial: Vec<u8>,
     /// Whether the current message is over the limit, so that its parts are dropped.
     is_oversized: bool,
+    /// `None` without marks.
+    stream: Option<ReceivedStream>,
 }
 
 impl Tracker {
@@ -139,7 +166,7 @@ impl Tracker {
     }
 
     /// Takes the next frame. Frames that were taken before, and direct messages, yield nothing.
-    pub(super) fn take(&mut self, frame: Frame) -> Arrival {
+    pub(super) fn take(&mut self, mut frame: Frame) -> Arrival {
         if frame.flags & Frame::NOTICE != 0 {
             return self.take_notice(&frame);
         }
@@ -148,14 +175,28 @@ impl Tracker {
         if is_old || frame.flags & Frame::DIRECT != 0 {
             return Arrival::default();
         }
-        let mut warnings = self.check_sequence(&frame);
+
+        let mut warnings = Vec::new();
+        let (mut source, is_new) = self.continue_source(&mut frame, &mut warnings);
         let is_end = frame.flags & Frame::LAST != 0;
-        let mut source = self.sources.remove(&frame.src).unwrap_or_default();
-        if !warnings.is_empty() {
-            source = SourceState::default();
-        }
         self.clock += 1;
-        (source.seq, source.heard_at, source.has_ended) = (frame.seq, self.clock, is_end);
+        (source.seq, source.heard_at) = (frame.seq, self.clock);
+        if !is_new {
+            self.remember(frame.src, source);
+            return Arrival::default();
+        }
+
+        source.has_ended = is_end;
+        self.counts.declared = source.stream.as_ref().and_then(ReceivedStream::bytes);
+        if let Some(stream) = &mut source.stream {
+            stream.add(frame.seq, &frame.data);
+        }
+        if is_end && let Some(mismatch) = source.stream.as_ref().and_then(ReceivedStream::mismatch)
+        {
+            self.counts.mismatches += 1;
+            warnings.push(Warning::Differs(mismatch));
+        }
+
         let has_more = frame.flags & Frame::MORE != 0;
         let message = source.join(frame.data, has_more);
         if message.is_none() && !has_more {
@@ -178,6 +219,12 @@ impl Tracker {
             is_end,
             warnings,
         }
+    }
+
+    /// The only source, if its stream has begun and has not ended.
+    pub(super) fn open_source(&self) -> Option<NodeId> {
+        let (&id, source) = self.sources.first_key_value()?;
+        (!self.has_many && !source.has_ended).then_some(id)
     }
 
     /// Records that the receiver was away, so that unended streams need a frame or a notice.
@@ -229,40 +276,87 @@ impl Tracker {
         arrival
     }
 
-    /// Counts a gap or a restart before `frame`, and returns the warnings.
-    fn check_sequence(&mut self, frame: &Frame) -> Vec<Warning> {
-        let mut warnings = Vec::new();
-        let own = self.sources.get(&frame.src);
-        let previous = if self.has_many {
-            own
-        } else {
-            self.sources.values().next()
+    /// Removes the mark of `frame`, and counts the gap or break before it. Returns the state of its
+    /// source, and whether the frame is new to its stream.
+    fn continue_source(
+        &mut self,
+        frame: &mut Frame,
+        warnings: &mut Vec<Warning>,
+    ) -> (SourceState, bool) {
+        let (mark, seq) = (take_mark(frame), frame.seq);
+        let own = self.sources.remove(&frame.src);
+        let is_same_run = own.as_ref().is_some_and(|own| boot(own.seq) == boot(seq));
+        let previous = match own {
+            None if !self.has_many => self.sources.pop_first().map(|(_, other)| other),
+            own => own,
         };
+        let is_open = previous
+            .as_ref()
+            .is_some_and(|previous| !previous.has_ended);
+        let mut source = previous.unwrap_or_default();
+
+        // Kept frames come without the end marks between them.
+        let is_kept = source.partial.is_empty() && (1..=self.last).contains(&source.messages);
+        let is_continued = match (&mut source.stream, mark) {
+            (Some(stream), Some(mark)) => stream.follow(mark, seq),
+            (Some(_), None) => is_same_run && is_open && !(is_kept && seq > source.seq + 1),
+            (None, _) => false,
+        };
+        // A source that returns may also repeat a stream that has ended here.
+        let is_repeated = source.has_ended && is_same_run && frame.flags & Frame::DUPLICATE != 0;
+
         let mut skipped = 0;
-        if let Some(previous) = previous.filter(|previous| !previous.has_ended) {
-            if own.is_some() && boot(previous.seq) == boot(frame.seq) {
-                // Kept frames come without the end marks between them.
-                if !(previous.partial.is_empty() && (1..=self.last).contains(&previous.messages)) {
-                    skipped = frame.seq - previous.seq - 1;
-                }
-            } else {
+        if let Some(stream) = &source.stream
+            && (is_continued || (is_repeated && mark.is_none()))
+        {
+            let Some(missing) = stream.missing_before(seq) else {
+                self.tails.remove(&frame.src);
+                return (source, false);
+            };
+            skipped = missing;
+            frame.flags &= !Frame::DUPLICATE;
+        } else {
+            let is_another = mark.is_some_and(|mark| mark.offset == 0 || source.stream.is_some());
+            if is_open && !is_kept && is_same_run {
+                skipped = seq - source.seq - 1;
+            }
+            if is_open && !is_kept && is_another {
+                self.counts.abandoned += 1;
+                warnings.push(Warning::Abandoned(seq));
+            }
+            if is_open && !is_same_run {
                 self.counts.restarts += 1;
-                warnings.push(Warning::Restarted(frame.seq));
+                warnings.push(Warning::Restarted(seq));
             }
+            source.stream = mark.map(|mark| ReceivedStream::new(mark, seq));
         }
+
+        warnings.extend(self.check_gap(frame, skipped));
+        if !warnings.is_empty() {
+            source = SourceState {
+                stream: source.stream,
+                ..SourceState::default()
+            };
+        }
+        (source, true)
+    }
+
+    /// Counts a gap before `frame`, which follows `skipped` missing ones.
+    fn check_gap(&mut self, frame: &Frame, skipped: u64) -> Option<Warning> {
         let tail = self.tails.remove(&frame.src);
-        if skipped > 0 || frame.flags & Frame::LOST != 0 {
-            if tail == Some(Tail::Lost) {
-                self.counts.missing = self.counts.missing.saturating_add(skipped.max(1) - 1);
-            } else {
-                self.count_gap(skipped.max(1));
-            }
-            warnings.push(Warning::Gap {
-                frames: (skipped > 0).then_some(skipped),
-                before: Some(frame.seq),
-            });
+        if skipped == 0 && frame.flags & Frame::LOST == 0 {
+            return None;
         }
-        warnings
+
+        if tail == Some(Tail::Lost) {
+            self.counts.missing = self.counts.missing.saturating_add(skipped.max(1) - 1);
+        } else {
+            self.count_gap(skipped.max(1));
+        }
+        Some(Warning::Gap {
+            frames: (skipped > 0).then_some(skipped),
+            before: Some(frame.seq),
+        })
     }
 
     fn count_gap(&mut self, missing: u64) {
@@ -301,6 +395,18 @@ impl SourceState {
         self.partial.extend_from_slice(&part);
         (!has_more).then(|| mem::take(&mut self.partial).into())
     }
+}
+
+fn take_mark(frame: &mut Frame) -> Option<StreamMark> {
+    if frame.flags & Frame::MARKED == 0 {
+        return None;
+    }
+
+    let (payload, mark) = frame.data.split_last_chunk()?;
+    let (length, mark) = (payload.len(), StreamMark::decode(mark));
+    frame.data.truncate(length);
+    frame.flags &= !Frame::MARKED;
+    Some(mark)
 }
 
 fn boot(seq: u64) -> u64 {

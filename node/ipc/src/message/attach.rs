@@ -84,6 +84,16 @@ pub struct AttachParams {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(deserialize_with = "flag")]
     pub whole: bool,
+    /// Feature `streams`: the receiver also gets the senders' marks; see
+    /// [`Frame::MARKED`](super::Frame::MARKED).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "flag")]
+    pub marks: bool,
+    /// Feature `streams`: the sink takes one stream of flow 0, and the only source of a complete
+    /// application waits for its `frames.confirm`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "flag")]
+    pub confirms: bool,
     /// Feature `gaps`: a returning sender resends all its frames of flow 0 after this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<After>,
@@ -138,6 +148,8 @@ impl AttachParams {
             url: None,
             notices: false,
             whole: false,
+            marks: false,
+            confirms: false,
             after: None,
             hosts: Vec::new(),
             proxy_protocol: false,

@@ -16,6 +16,12 @@ pub struct BeginFile {
     pub flow: Option<u8>,
     /// The payload of all these frames.
     pub bytes: u64,
+    /// Feature `streams`: the file stays open until this many nodes have begun to receive it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub receivers: Option<u64>,
+    /// The longest time for that, ms; by default 60,000.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wait_ms: Option<u64>,
 }
 
 /// Result of `crowd.show`.

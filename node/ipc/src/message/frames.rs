@@ -10,8 +10,9 @@ use serde::{
 use serde_bytes::Bytes as Str;
 use std::fmt;
 
+use super::stream::{MARK_BYTES, ReceiverLine};
 use crate::{
-    body::{Body, bodies, borrowed, maybe_num},
+    body::{Body, bodies, borrowed, list, maybe_num},
     cursor::{BYTES, Cursor},
     floats::any_width,
     wire::{BATCH_MAX, PAYLOAD_MAX},
@@ -54,6 +55,9 @@ pub struct FramesSend {
     /// Feature `keep`: every payload is delivered with [`Frame::DUPLICATE`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub again: bool,
+    /// Feature `streams`: the encoded [mark](super::stream::StreamMark) of the first payload.
+    #[serde(skip_serializing_if = "Option::is_none", with = "serde_bytes")]
+    pub mark: Option<[u8; MARK_BYTES]>,
 }
 
 impl FramesSend {
@@ -69,6 +73,7 @@ impl FramesSend {
             seq: None,
             more: false,
             again: false,
+            mark: None,
         }
     }
 }
@@ -110,13 +115,17 @@ pub struct FramesFlush {
 }
 
 /// Result of `frames.flush`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Flushed {
-    /// The last frame of the flow that a receiver has not confirmed within the spec's patience. It
-    /// may be one of an earlier source.
+    /// The last frame of this attachment that a receiver has not confirmed within the spec's
+    /// patience, unless it has caught up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left_behind: Option<u64>,
+    /// Feature `streams`: up to 256 nodes that have begun the stream, ended it, or fallen behind.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "list")]
+    pub receivers: Vec<ReceiverLine>,
 }
 
 /// Item of `frames.recv`.
@@ -149,6 +158,9 @@ impl Frame {
     /// [`Frame::LOST`], frames of `src` after the latest one are lost. Otherwise the receiver has
     /// resumed, and has all of them.
     pub const NOTICE: u32 = 64;
+    /// Feature `streams`: `data` ends with a [mark](super::stream::StreamMark). Only for a receiver
+    /// that has attached with `marks`.
+    pub const MARKED: u32 = 128;
 }
 
 bodies!(Sent, Flushed, FramesRecv => recv, FramesFlush => flush);
@@ -165,6 +177,9 @@ impl FramesSend {
         flow(params.flow)?;
         if params.more == Some(true) && params.last == Some(true) {
             return Err(Malformed::Invalid("more and last exclude each other"));
+        }
+        if params.mark.is_some() && params.to.is_some() {
+            return Err(Malformed::Invalid("mark and to exclude each other"));
         }
         if params.data.0.is_empty() || params.data.0.len() > BATCH_MAX {
             return Err(Malformed::Invalid("data is 1 to 256 payloads"));
@@ -192,6 +207,7 @@ impl FramesSend {
             seq: params.seq,
             more: params.more.unwrap_or(false),
             again: params.again.unwrap_or(false),
+            mark: params.mark,
         })
     }
 }
@@ -278,6 +294,8 @@ struct Params<'a> {
     more: Option<bool>,
     #[serde(default)]
     again: Option<bool>,
+    #[serde(default, with = "serde_bytes")]
+    mark: Option<[u8; MARK_BYTES]>,
 }
 
 /// `bstr / [+ bstr]`, borrowed.

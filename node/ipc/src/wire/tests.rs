@@ -31,6 +31,7 @@ fn a_payload_is_a_slice_of_the_read_buffer() {
         seq: None,
         more: false,
         again: false,
+        mark: None,
     };
     let mut buffer = BytesMut::new();
     FromClient::Req {
@@ -120,6 +121,7 @@ proptest! {
             seq: None,
             more: false,
             again: false,
+mark: None,
         };
         let raw = Raw::of(&sent);
         prop_assert_eq!(FramesSend::read(&raw.0).unwrap(), sent);

@@ -115,7 +115,9 @@ async fn payload_is_escaped_only_for_a_terminal() {
     let _node = bench.local("a", "").await;
     bench.deploy_film("a").await;
     bench.replace("sent", HOSTILE);
-    bench.text("--socket a/s publish film --file sent").await;
+    bench
+        .text("--socket a/s publish film --file sent --sinks 0")
+        .await;
     let line = "--socket a/s subscribe film --last 1";
     assert_eq!(bench.text(line).await, HOSTILE);
     let mut script = bench.tool("script", "/dev/null -qec");

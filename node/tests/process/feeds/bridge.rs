@@ -148,7 +148,8 @@ async fn stalled_tcp_client_is_reset_and_delays_no_other() {
 async fn hole_in_a_complete_stream_resets_the_clients_and_fails_the_bridge() {
     let bench = Bench::new();
     let _a = bench.local("a", "").await;
-    bench.deploy("a", "feed", "multicast", COMPLETE).await;
+    let spec = format!("{COMPLETE}[delivery]\nstall_ms = 2000\n");
+    bench.deploy("a", "feed", "multicast", &spec).await;
     let (mut out, exit) = bridge(&bench, "a", "--out tcp://127.0.0.1:0").await;
     let mut client = TcpStream::connect(exit).await.unwrap();
     let mut source = Running::start(&bench, "--socket a/s publish feed");
@@ -166,13 +167,48 @@ async fn hole_in_a_complete_stream_resets_the_clients_and_fails_the_bridge() {
     for _ in 0..64 {
         source.write("x".repeat(1 << 20)).await;
     }
-    assert_eq!(source.exit().await, 0);
+    assert_eq!(source.exit().await, 1);
     out.signal(Signal::CONT);
 
     let cut = ends("the reset", client.read_to_end(&mut Vec::new())).await;
     assert_eq!(cut.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
     out.signal(Signal::TERM);
     assert_eq!(out.exit().await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_tcp_bridge_is_complete_and_any_break_resets() {
+    for (flags, reliability) in [("", 1.0), (LENIENT, 0.999)] {
+        let bench = Bench::new();
+        let _a = bench.local("a", "").await;
+        let flags = format!("--in tcp://127.0.0.1:0 {flags}");
+        let (mut first, entry) = bridge(&bench, "a", &flags).await;
+        let view = bench.json("--socket a/s app show feed").await;
+        let promised = view["spec"]["sla"]["reliability"].as_f64().unwrap();
+        assert!((promised - reliability).abs() < 1e-6, "{view}");
+
+        let (_out, exit) = bridge(&bench, "a", "--out tcp://127.0.0.1:0").await;
+        let mut client = TcpStream::connect(exit).await.unwrap();
+        let mut encoder = TcpStream::connect(entry).await.unwrap();
+        eventually("the stream reaches the client", async || {
+            encoder.write_all(b"p").await.unwrap();
+            timeout(PROBE_TIMEOUT, client.read_u8())
+                .await
+                .ok()
+                .map(drop)
+        })
+        .await;
+
+        // What the first bridge had read is lost with it.
+        first.signal(Signal::KILL);
+        drop(first.child.wait().await);
+        let (_second, entry) = bridge(&bench, "a", &flags).await;
+        let mut encoder = TcpStream::connect(entry).await.unwrap();
+        encoder.write_all(b"after the hole").await.unwrap();
+
+        let cut = ends("the reset", client.read_to_end(&mut Vec::new())).await;
+        assert_eq!(cut.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

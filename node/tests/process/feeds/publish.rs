@@ -149,7 +149,7 @@ async fn key_or_permit_admits_a_publisher() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn receiver_that_is_left_behind_is_reported() {
+async fn receiver_that_is_left_behind_fails_the_publisher() {
     let (bench, [_a, b]) = network(["a", "b"], "multicast").await;
     let mut sink = Running::start(&bench, "--socket b/s subscribe feed --lines --follow");
     let mut source = Running::start(&bench, &format!("{PUBLISH} --sinks 1 --json"));
@@ -158,7 +158,7 @@ async fn receiver_that_is_left_behind_is_reported() {
 
     b.signal(Signal::STOP);
     source.write("two\n").await;
-    assert_eq!(source.exit().await, 0);
+    assert_eq!(source.exit().await, 1);
     let mut summary = String::new();
     while !summary.ends_with('}') {
         summary += &source.line().await;

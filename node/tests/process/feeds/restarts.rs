@@ -93,7 +93,7 @@ async fn rust_programs_survive_crashes_and_report_only_real_gaps() {
             a.start().await;
         }
     }
-    assert_eq!((sink.counts().restarts, sink.counts().gaps), (2, 0));
+    assert_eq!((sink.counts().restarts, sink.counts().gaps), (0, 0));
 
     b.stop().await;
     source.publish("missed".into()).await.unwrap();

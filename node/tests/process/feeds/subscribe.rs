@@ -5,7 +5,7 @@ use std::fs;
 use rustix::process::Signal;
 
 use super::{PUBLISH, file_becomes, network, publish};
-use crate::bench::{Running, code, eventually, noise};
+use crate::bench::{Bench, COMPLETE, Running, code, eventually, noise};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follow_appends_each_source_until_a_signal() {
@@ -77,7 +77,10 @@ async fn file_is_untouched_without_a_frame() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; only waits"]
 async fn broken_outputs_fail_instead_of_hanging() {
-    let (bench, [_a]) = network(["a"], "multicast").await;
+    let bench = Bench::new();
+    let _a = bench.local("a", "").await;
+    let spec = format!("{COMPLETE}[delivery]\nstall_ms = 2000\n");
+    bench.deploy("a", "feed", "multicast", &spec).await;
     let mut source = Running::start(&bench, "--socket a/s publish feed --sinks 1");
     source.write("x").await;
     if cfg!(target_os = "linux") {
@@ -87,8 +90,8 @@ async fn broken_outputs_fail_instead_of_hanging() {
     let mut blocked = Running::start(&bench, "--socket a/s subscribe feed --last 1 --follow");
     source.write("\n").await;
     blocked.line().await;
-    source.write(noise(2 << 20)).await;
-    assert_eq!(source.exit().await, 0);
+    source.write(noise(8 << 20)).await;
+    assert_eq!(source.exit().await, 1);
     blocked.signal(Signal::TERM);
     assert_eq!(blocked.exit().await, 1, "frames were left unwritten");
 }

@@ -151,7 +151,11 @@ async fn warning_on_room_follows_the_spec_and_the_length() {
     let sparse = File::create(bench.path("sent")).unwrap();
     sparse.set_len(17 << 30).unwrap();
 
-    let mut publisher = spawn(&bench, "publish", "--socket a/s publish huge --file sent");
+    let mut publisher = spawn(
+        &bench,
+        "publish",
+        "--socket a/s publish huge --file sent --sinks 0",
+    );
     let warning = publisher.logs("no room").await;
     let mut checks = a.doctor().await.into_iter();
     let check = checks.find(|check| check.name == "delivery").unwrap();
@@ -242,10 +246,7 @@ async fn stream_that_ends_before_its_length_fails_the_receiver() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "only waits"]
 async fn short_file_fails_also_if_the_node_pauses_or_dies() {
-    for (signal, cause) in [
-        (Signal::CONT, "the file has 1000 bytes"),
-        (Signal::KILL, "cannot check the length"),
-    ] {
+    for signal in [Signal::CONT, Signal::KILL] {
         let (bench, [a]) = network(["a"], 0).await;
         let params = AttachParams::new("film", As::Source);
         let source = Sender::attach(a.connect("source").await, params, 0);
@@ -253,7 +254,7 @@ async fn short_file_fails_also_if_the_node_pauses_or_dies() {
         let mut receiver = spawn(&bench, "sink", "--socket a/s subscribe film --out copy");
         sleep(scaled(Duration::from_secs(2))).await;
 
-        // The whole stream waits in the socket, so the receiver cannot have asked for its length.
+        // The whole stream waits in the socket, and its node cannot be asked about it.
         receiver.signal(Signal::STOP);
         source.begin_file(1_000);
         source.send(Batch::of_bytes(b"start", true)).await.unwrap();
@@ -264,13 +265,13 @@ async fn short_file_fails_also_if_the_node_pauses_or_dies() {
 
         a.signal(signal);
         assert_eq!(receiver.ended().await.code(), Some(1));
-        assert_has(&receiver.log(), cause);
+        assert_has(&receiver.log(), "the file has 1000 bytes");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs namespaces"]
-async fn full_disk_fails_only_its_receiver() {
+async fn full_disk_fails_its_receiver_and_the_publisher() {
     if !Namespaces::MOUNTS.enter().await {
         return;
     }
@@ -284,13 +285,13 @@ async fn full_disk_fails_only_its_receiver() {
         "sink",
         "--socket b/s subscribe film --out small/copy",
     );
-    let publishing = bench.start(&format!("{PUBLISH} --sinks 2"));
+    let mut publisher = spawn(&bench, "publish", &format!("{PUBLISH} --sinks 2"));
     assert_receives(&bench, "c").await;
 
     assert_eq!(failing.ended().await.code(), Some(1));
     assert_has(&failing.log(), "cannot write small/copy: No space left");
     assert_has(&failing.log(), "free some disk space");
-    ends("publish", publishing).await.unwrap();
+    assert_eq!(publisher.ended().await.code(), Some(1));
     unmount(&disk);
 }
 

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use opus_ipc::message::{AppReport, As, OverlayShow, OverlayView, Status};
+use opus_ipc::message::{AppReport, As, Frame, OverlayShow, OverlayView, Status};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use socket2::SockRef;
@@ -115,16 +115,20 @@ impl Outputs {
         self.once("gateway remove", &url).await;
     }
 
-    /// A receiver that reads nothing keeps the file open, until the sender leaves it behind.
+    /// A receiver that reads nothing keeps the file open, until it starts to read.
     async fn file(&mut self) {
         self.bench.deploy("a", "film", "multicast", COMPLETE).await;
         fs::write(self.bench.path("sent"), noise(8 << 20)).unwrap();
-        let _stalled = self.nodes[1].attach("film", As::Sink).await;
+        let client = self.nodes[1].connect("stalled").await;
+        let stalled = client.attach(attachment("film", As::Sink)).await.unwrap();
 
         let publishing = self
             .bench
             .start("--socket a/s publish film --file sent --sinks 1");
         self.until_complete("overlays", "film").await;
+
+        let mut frames = stalled.frames(Some(0), 8);
+        while ends("a frame", frames.next()).await.unwrap().unwrap().flags & Frame::LAST == 0 {}
         self.add("publish", &ends("publish", publishing).await.unwrap());
     }
 

@@ -1,5 +1,7 @@
 //! Files in the data plane: their start, their progress, and the disk jobs of their spools.
 
+use std::time::Duration;
+
 use opus_relay::{DiskJob, DiskResult, FileStatus, FlowId};
 
 use super::Data;
@@ -16,9 +18,13 @@ pub struct FlowFile {
 }
 
 impl Data {
-    /// Declares the next frames of a local flow as a file of `bytes`.
-    pub fn begin_file(&self, flow: FlowId, bytes: u64) {
-        self.mutate(|forward, now| forward.begin_file(now, flow, bytes));
+    /// Declares the next frames of a local flow as a file of `bytes`. It stays open until
+    /// `receivers` nodes have begun it, for up to `wait`.
+    pub fn begin_file(&self, flow: FlowId, bytes: u64, receivers: usize, wait: Duration) {
+        self.mutate(|forward, now| {
+            forward.begin_file(now, flow, bytes);
+            forward.await_receivers(now, flow, receivers, wait);
+        });
     }
 
     /// The files that this node sends or receives.

@@ -179,6 +179,7 @@ impl SinkQueue {
                 NOTICE
             },
             data: Bytes::new(),
+            mark: None,
         });
     }
 
@@ -220,6 +221,7 @@ impl SinkQueue {
                 seq: frame.seq,
                 flags,
                 data: frame.data,
+                mark: None,
             });
         }
         QueueResult::Queued

@@ -104,6 +104,12 @@ impl LocalSenders {
         self.attainable.get(&overlay).copied()
     }
 
+    /// The first frame of a flow's present program.
+    pub(super) fn first_sent(&self, flow: FlowId) -> Option<u64> {
+        let position = self.position(flow)?;
+        (position.sent > 0).then_some(position.first)
+    }
+
     /// The last frame of a flow of the complete class.
     pub(super) fn last_sent(&self, flow: FlowId) -> Option<u64> {
         let sent = self.position(flow)?.sent;

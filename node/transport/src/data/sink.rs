@@ -77,6 +77,11 @@ impl Data {
         self.lock().sinks.remove(&att);
     }
 
+    /// See [`opus_relay::Forward::confirm`].
+    pub fn confirm(&self, overlay: OverlayId, att: u32) {
+        self.mutate(|forward, now| forward.confirm(now, overlay, att));
+    }
+
     /// A reader of sink `att`; `None` when there is no such sink.
     pub fn deliveries(self: &Arc<Self>, att: u32) -> Option<Deliveries> {
         let arrived = self.lock().sinks.get(&att)?.arrived();
@@ -182,6 +187,7 @@ mod tests {
             seq,
             flags: 0,
             data: Bytes::from_static(b"frame"),
+            mark: None,
         }
     }
 

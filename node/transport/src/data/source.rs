@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use opus_core::{NodeId, OverlayId};
-use opus_relay::{FlowId, Predecessor, SendError as Refused, SendOptions};
+use opus_relay::{FlowId, MARK_BYTES, Predecessor, Receipt, SendError as Refused, SendOptions};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Data, flags};
@@ -47,6 +47,8 @@ pub struct SendBatch<'a> {
     pub awaits_listing: bool,
     /// What the receivers learn about the frames.
     pub marks: FrameMarks,
+    /// Travels beside the first payload, unless that is a direct frame.
+    pub stream_mark: Option<[u8; MARK_BYTES]>,
 }
 
 /// Properties of the frames of a batch.
@@ -70,6 +72,7 @@ impl<'a> SendBatch<'a> {
             seq: None,
             awaits_listing: false,
             marks: FrameMarks::default(),
+            stream_mark: None,
         }
     }
 
@@ -185,6 +188,11 @@ impl Data {
                 more: batch.marks.more,
                 duplicate: batch.marks.again,
                 partial_ok: true,
+                mark: if taken.n == 0 {
+                    batch.stream_mark
+                } else {
+                    None
+                },
             };
             match inner.forward.send_as(now, flow, frames, options) {
                 Ok(sent) => {
@@ -233,6 +241,13 @@ impl Data {
     /// and for timed flows, which have no acknowledgements.
     pub fn last_sent(&self, flow: FlowId) -> Option<u64> {
         self.lock().senders.last_sent(flow)
+    }
+
+    /// The receipts for the frames that the present program has sent on `flow`.
+    pub fn receipts(&self, flow: FlowId) -> Vec<Receipt> {
+        let inner = self.lock();
+        let first = inner.senders.first_sent(flow);
+        first.map_or_else(Vec::new, |first| inner.forward.receipts(flow, first))
     }
 
     /// Waits until every joined sink has acknowledged the frames of `flow` up to `seq`.

@@ -336,6 +336,7 @@ fn program_command(draw: &mut Draw<'_>, overlay: OverlayId) -> Command {
             att: draw.small(),
             start: SinkStart {
                 whole: true,
+                confirms: true,
                 since: Time::ZERO + duration(draw),
                 earlier: duration(draw),
                 last: draw.any(),

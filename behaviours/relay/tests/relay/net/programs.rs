@@ -58,6 +58,7 @@ impl Net {
     pub(crate) fn sink_with_last(&mut self, node: usize, last: u32) {
         let start = SinkStart {
             whole: false,
+            confirms: false,
             since: self.now,
             earlier: ms(0),
             last,
@@ -97,6 +98,7 @@ impl Net {
         }
         SinkStart {
             whole: false,
+            confirms: false,
             since: self.now,
             earlier: ms(0),
             last: 0,

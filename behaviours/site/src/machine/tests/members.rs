@@ -256,6 +256,7 @@ fn relay_learns_where_each_sink_starts() {
         last: 3,
         resume: vec![(node(9), 42)],
         whole: false,
+        confirms: false,
     };
     attach_with(&mut net, 1, 5, Role::Sink, options);
     attach(&mut net, 0, 1, Role::Source);

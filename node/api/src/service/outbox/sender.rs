@@ -4,9 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use opus_apps::{Delivery, Spec};
 use opus_core::{Contact, NodeId, OverlayId};
-use opus_ipc::message::{Code, Empty, Fault, Flushed, FramesSend, Sent, crowd::BeginFile};
+use opus_ipc::message::{
+    Code, Empty, Fault, Flushed, FramesSend, Sent, crowd::BeginFile, stream::ReceiverLine,
+};
 use opus_model::Class;
-use opus_relay::FlowId;
+use opus_relay::{FlowId, Receipt, ReceiptState};
 use opus_runtime::direct::{Channel, Direct, DirectError, FlushMarks};
 use opus_site::Role;
 use opus_transport::data::{Data, GroupMembers, LISTING_TIMEOUT, SendBatch, SendError, Taken};
@@ -21,6 +23,9 @@ const RECIPIENT_TIMEOUT: Duration = Duration::from_secs(1);
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Wait before a client repeats a direct message that was refused for the moment.
 const DIRECT_RETRY_MS: u64 = 1_000;
+
+/// Time for which a file awaits its receivers, unless the program names one.
+const RECEIVERS_WAIT: Duration = Duration::from_secs(60);
 
 /// The highest flow number.
 const FLOW_MAX: u8 = 15;
@@ -70,6 +75,7 @@ impl ProgramSender {
         batch.at_once = params.now == Some(true);
         batch.seq = params.seq;
         batch.awaits_listing = self.has_many_senders;
+        batch.stream_mark = params.mark;
         batch.marks.more = params.more;
         batch.marks.again = params.again;
         batch.marks.continues = messages.admit(params)?;
@@ -116,7 +122,14 @@ impl ProgramSender {
             return Err(Fault::new(Code::BadRequest, msg));
         }
 
-        self.data.begin_file(self.flow(flow), params.bytes);
+        let receivers = params
+            .receivers
+            .unwrap_or(0)
+            .try_into()
+            .unwrap_or(usize::MAX);
+        let wait = params.wait_ms.map_or(RECEIVERS_WAIT, Duration::from_millis);
+        self.data
+            .begin_file(self.flow(flow), params.bytes, receivers, wait);
         Ok(Empty {})
     }
 
@@ -138,12 +151,7 @@ impl ProgramSender {
                 sender.direct.flush(&marks, sender.patience).await;
             }
 
-            let stats = sender.data.inspect(|forward| forward.stats(flow));
-            let mut flushed = Flushed::default();
-            flushed.left_behind = stats
-                .map(|stats| stats.progress.left_behind)
-                .filter(|&seq| seq > 0);
-            Ok(flushed)
+            Ok(summarise(&sender.data.receipts(flow)))
         }
     }
 
@@ -224,6 +232,25 @@ impl ProgramSender {
             Err(Fault::new(Code::Denied, msg))
         })
     }
+}
+
+fn summarise(receipts: &[Receipt]) -> Flushed {
+    let behind = receipts
+        .iter()
+        .filter(|receipt| receipt.state.is_left_behind());
+    let line = |receipt: &Receipt| {
+        // Another member states the id, which may be no key.
+        let node = opus_apps::PeerName(receipt.node()?).to_string();
+        Some(ReceiverLine::new(
+            node,
+            receipt.state == ReceiptState::Whole,
+        ))
+    };
+
+    let mut flushed = Flushed::default();
+    flushed.left_behind = behind.map(|receipt| receipt.seq).max();
+    flushed.receivers = receipts.iter().filter_map(line).collect();
+    flushed
 }
 
 fn no_such_peer() -> Fault {

@@ -140,6 +140,11 @@ impl KeptBatches {
         })
     }
 
+    /// The number of frames in the kept batches.
+    pub(super) const fn frames(&self) -> u64 {
+        self.frames as u64
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.batches.is_empty()
     }

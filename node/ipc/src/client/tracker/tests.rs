@@ -152,3 +152,79 @@ fn unended_stream_needs_confirmation_after_an_absence() {
     assert_eq!(tracker.finish(), Some(Warning::Unconfirmed));
     assert_eq!(tracker.counts.gaps, 1);
 }
+
+const BOOT: u64 = 1 << 40;
+
+/// Takes a frame of source 1 with `text`, and `mark` as its stream and offset.
+fn take(tracker: &mut Tracker, seq: u64, flags: u32, text: &str, mark: Option<[u64; 2]>) -> String {
+    let mark = mark.map(|[stream, offset]| StreamMark {
+        stream,
+        offset,
+        bytes: None,
+        digest: blake3::hash(b"abcd").as_bytes().first_chunk().copied(),
+    });
+    let encoded = mark.map(|mark| mark.encode().to_vec());
+
+    let arrival = tracker.take(Frame {
+        data: [text.as_bytes(), &encoded.unwrap_or_default()]
+            .concat()
+            .into(),
+        ..frame(1, seq, flags | mark.map_or(0, |_| Frame::MARKED))
+    });
+    let message = arrival.message.map(|message| message.data.to_vec());
+    String::from_utf8(message.unwrap_or_default()).unwrap()
+}
+
+#[test]
+fn restarted_stream_repeats_no_frame_even_within_a_message() {
+    let (again, more) = (Frame::DUPLICATE, Frame::MORE);
+    let mut tracker = Tracker::new(false);
+    let received = [
+        take(&mut tracker, BOOT + 7, 0, "a", Some([9, 0])),
+        take(&mut tracker, BOOT + 8, more, "b", None),
+        take(
+            &mut tracker,
+            2 * BOOT + 1,
+            again | Frame::LOST,
+            "a",
+            Some([9, 0]),
+        ),
+        take(&mut tracker, 2 * BOOT + 2, again | more, "b", None),
+        take(&mut tracker, 2 * BOOT + 3, again, "c", None),
+        take(&mut tracker, 2 * BOOT + 4, Frame::LAST, "d", Some([9, 3])),
+        take(&mut tracker, 3 * BOOT + 1, again, "c", Some([9, 2])),
+        take(&mut tracker, 3 * BOOT + 2, again | Frame::LAST, "d", None),
+    ];
+
+    assert_eq!(received.concat(), "abcd");
+    let counts = tracker.counts;
+    let faults = [
+        counts.gaps,
+        counts.restarts,
+        counts.abandoned,
+        counts.duplicates,
+        counts.mismatches,
+    ];
+    assert_eq!(faults, [0; 5]);
+}
+
+#[test]
+fn marks_reveal_gaps_other_streams_and_other_bytes() {
+    for (seq, text, mark, expected) in [
+        (BOOT + 2, "bcd", [9, 1], [0, 0, 0]),
+        (2 * BOOT + 1, "cd", [9, 2], [1, 0, 0]),
+        (BOOT + 2, "abcd", [8, 0], [0, 1, 0]),
+        (BOOT + 2, "bcx", [9, 1], [0, 0, 1]),
+    ] {
+        let mut tracker = Tracker::new(false);
+        take(&mut tracker, BOOT + 1, 0, "a", Some([9, 0]));
+        take(&mut tracker, seq, Frame::LAST, text, Some(mark));
+
+        let counts = tracker.counts;
+        assert_eq!(
+            [counts.gaps, counts.abandoned, counts.mismatches],
+            expected,
+            "{text}"
+        );
+    }
+}
