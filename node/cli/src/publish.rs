@@ -100,6 +100,7 @@ pub(super) async fn publish(
     args: &PublishArgs,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
+    super::sys::map_large_blocks();
     let source = Source::open(args.file.as_deref()).await?;
     let is_file = source.is_regular() && !args.lines;
     let sinks = args.sinks.or(is_file.then_some(1));

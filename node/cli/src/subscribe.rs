@@ -114,6 +114,7 @@ pub(super) fn subscribe(
     args: &SubscribeArgs,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
+    super::sys::map_large_blocks();
     run_to_end(async {
         let mut signals = Signals::fatal()?;
         let writer = Writer::start(args.file(), args.write_mode(), args.lines)?;

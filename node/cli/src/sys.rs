@@ -68,6 +68,9 @@ pub(crate) fn enlarge_buffers(socket: &UdpSocket, bytes: usize) {
 ///
 /// Each dial-back over QUIC has a buffer of 3 MB. Mapped, it costs only the pages in use. On the
 /// heap it is cleared in full and stays resident, so a public node would grow in such steps.
+///
+/// The heap also keeps its free space between bursts. A command that carries a file would otherwise
+/// take a page fault for most of its pages.
 pub(crate) fn map_large_blocks() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     #[expect(unsafe_code, reason = "glibc's settings have no safe interface")]

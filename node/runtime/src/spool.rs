@@ -18,8 +18,9 @@ use self::store::SpoolStore;
 
 mod store;
 
-/// Jobs in one visit to the thread. Their results wait for each other, for at most 0.5 MiB of I/O.
-const BATCH_MAX: usize = 8;
+/// Jobs in one visit to the thread. Their results wait for each other, for at most 1 MiB of I/O.
+/// That covers one call of `publish`.
+const BATCH_MAX: usize = 16;
 
 /// Interval between two measurements of the room while there are no jobs.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);

@@ -144,12 +144,13 @@ impl Complete {
         let file = self.files.latest.as_ref()?;
         let is_long = file.bytes > MEMORY_BYTES as u64;
         let has_begun = file.fetched_bytes > 0 || self.role == Role::Source;
+        let has_room = self.files.has_room() || self.files.spools.is_needless;
         let status = FileStatus {
             first: file.first,
             bytes: file.bytes,
             fetched_bytes: file.fetched_bytes.min(file.bytes),
             is_open: file.closed.is_none(),
-            lacks_room: is_long && has_begun && file.is_kept() && !self.files.has_room(),
+            lacks_room: is_long && has_begun && file.is_kept() && !has_room,
             is_unreadable: file.is_unreadable && file.is_kept(),
         };
         Some((self.name.id, status))
@@ -549,6 +550,7 @@ impl Complete {
 
     fn replace_file(&mut self, ctx: &mut Ctx<'_>, file: SharedFile) {
         self.files.latest = Some(Box::new(file));
+        self.files.spools.is_needless = false;
         self.files.spools.end_writing();
         // First, because the eviction may open the flow, at the start that its sinks request.
         self.start_file_sinks(ctx);

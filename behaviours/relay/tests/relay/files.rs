@@ -283,6 +283,32 @@ fn returning_sinks_get_the_new_file_after_all_nodes_restart() {
 }
 
 #[test]
+fn only_receiver_spools_nothing_until_it_has_another_partner() {
+    let mut net = network();
+    for node in [1, 3, 4, 5] {
+        net.kill(node);
+    }
+    net.start(&TREE, [2]);
+    net.run_for(ms(3_000));
+    begin(&mut net, LONG);
+    send(&mut net, 0..LONG - 8, LONG);
+    net.run_for(ms(3_000));
+    assert_eq!(net.nodes[2].disk.writes, 0);
+    assert!(!file(&net, 2).lacks_room);
+
+    let start = SinkStart {
+        since: net.now,
+        ..SinkStart::default()
+    };
+    join_late(&mut net, start);
+    net.run_for(ms(1_000));
+    send(&mut net, LONG - 8..LONG, LONG);
+    net.run_for(ms(20_000));
+    assert!(net.nodes[2].disk.writes > 0);
+    assert_whole_at(&net, [2, 5], LONG);
+}
+
+#[test]
 fn full_disk_is_reported_only_at_its_member() {
     let mut net = started(MEMBERS);
     net.nodes[1].disk.writes_max = Some(200);

@@ -41,6 +41,8 @@ impl FlowFiles {
     }
 
     /// Gives the kept file a spool, unless it has had one. The frames so far go there too.
+    ///
+    /// A member whose only partner is the source needs none. Its programs read as it fetches.
     pub(super) fn reserve_spool(&mut self, ring: &mut Ring, ctx: &mut Ctx<'_>) {
         let Some(file) = self.latest.as_ref().filter(|file| file.is_kept()) else {
             return;
@@ -53,6 +55,16 @@ impl FlowFiles {
             .is_some_and(|spool| spool.first >= first);
         let is_suitable = (UNSPOOLED_BYTES_MAX + 1..=SPOOLED_BYTES_MAX).contains(&bytes);
         if has_had_one || !is_suitable || self.spools.all.len() >= SPOOLS_MAX {
+            return;
+        }
+
+        let source = self.name.node;
+        self.spools.is_needless = source != ctx.me
+            && ctx.crowd().is_some_and(|crowd| {
+                let partners = crowd.status().partners;
+                partners.iter().all(|partner| partner.peer == source)
+            });
+        if self.spools.is_needless {
             return;
         }
 

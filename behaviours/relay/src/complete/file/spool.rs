@@ -14,6 +14,8 @@ pub(super) struct Spools {
     pub(super) all: VecDeque<Spool>,
     pub(super) cached: VecDeque<u64>,
     pub(super) reading: BTreeSet<u64>,
+    /// Whether the latest file has no spool because no other member would read it.
+    pub(super) is_needless: bool,
 }
 
 #[derive(Debug)]
