@@ -148,6 +148,11 @@ impl Offer {
         Digest::of(&digests.collect::<Vec<u8>>())
     }
 
+    /// Is the same for all versions of these names from `sender`.
+    pub fn subject(&self, sender: NodeId) -> Digest {
+        Digest::of(&codec::encode(&(sender, &self.names)))
+    }
+
     /// Errors: it exceeds a limit, or has a name that could leave the target.
     pub fn check(&self) -> Result<(), Malformed> {
         let sizes = self.pages.iter().map(|page| page.bytes);

@@ -8,6 +8,7 @@ use std::{
 
 use opus_apps::{Audience, PeerName};
 use opus_core::NodeId;
+use opus_fetch::{Digest, offer::Offer};
 use opus_ipc::client::Client;
 use opus_transfer::{Destination, Offered, TransferError, next_offer};
 use tokio::{
@@ -62,6 +63,8 @@ struct Receiver<'a> {
     output: &'a mut Output,
     /// The exit code of `--follow`, if it is stopped now.
     exit: Option<Exit>,
+    /// The receipts of the offers that would fail again.
+    skipped: Vec<Digest>,
 }
 
 pub(super) fn receive(
@@ -93,6 +96,7 @@ pub(super) fn receive(
             client,
             output,
             exit: None,
+            skipped: Vec::new(),
         };
 
         let signal = tokio::select! {
@@ -112,10 +116,10 @@ impl ReceiveArgs {
 impl Receiver<'_> {
     async fn run(&mut self) -> Result<Exit, Failure> {
         let (args, from) = (self.args, self.senders().await?);
-        let (mut skipped, mut exit) = (Vec::new(), Exit::Done);
+        let mut exit = Exit::Done;
         loop {
             self.exit = args.follow.then_some(exit);
-            let next = next_offer(&self.client, &from, &skipped, args.session.silence());
+            let next = next_offer(&self.client, &from, &self.skipped, args.session.silence());
             let wait = args.wait.unwrap_or(Duration::MAX);
             let Ok(next) = timeout(wait, next).await else {
                 let message = format!("nothing was offered within {wait:?}");
@@ -124,7 +128,7 @@ impl Receiver<'_> {
 
             self.exit = None;
             let (receipt, offered) = next?;
-            let failure = match self.take(offered).await {
+            let failure = match self.take(receipt, offered).await {
                 Ok(true) if !args.follow => return Ok(Exit::Done),
                 Ok(_) => continue,
                 Err(failure) => failure,
@@ -136,8 +140,6 @@ impl Receiver<'_> {
 
             print_error(&failure.to_string());
             exit = Exit::Failed;
-            skipped.push(receipt);
-            skipped.drain(..skipped.len().saturating_sub(SKIPPED_MAX));
         }
     }
 
@@ -162,10 +164,14 @@ impl Receiver<'_> {
     }
 
     /// Returns whether the transfer has arrived, or else its sender has withdrawn it.
-    async fn take(&mut self, offered: Result<Offered, TransferError>) -> Result<bool, Failure> {
+    async fn take(
+        &mut self,
+        receipt: Digest,
+        offered: Result<Offered, TransferError>,
+    ) -> Result<bool, Failure> {
         let offered = match offered {
-            Err(TransferError::Withdrawn) => return Ok(false),
-            offered => offered?,
+            Ok(offered) => offered,
+            Err(error) => return self.on_failed(receipt, error),
         };
         let (args, offer, sender) = (self.args, offered.offer.clone(), offered.sender);
         let what = format!("{} from {}", describe(&offer), PeerName(sender));
@@ -191,12 +197,9 @@ impl Receiver<'_> {
             });
         };
         let (started, patience) = (Instant::now(), args.session.silence());
-        match offered
-            .take(&self.client, self.me, patience, destination, report)
-            .await
-        {
-            Err(TransferError::Withdrawn) => return Ok(false),
-            taken => taken?,
+        let taken = offered.take(&self.client, self.me, patience, destination, report);
+        if let Err(error) = taken.await {
+            return self.on_failed(receipt, error);
         }
 
         let ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -214,10 +217,23 @@ impl Receiver<'_> {
         }
         Ok(true)
     }
+
+    fn on_failed(&mut self, receipt: Digest, error: TransferError) -> Result<bool, Failure> {
+        if matches!(error, TransferError::Withdrawn) {
+            return Ok(false);
+        }
+
+        // A sender that returns has the same receipt.
+        if !matches!(error, TransferError::SenderLost(_)) {
+            self.skipped.push(receipt);
+            (self.skipped).drain(..self.skipped.len().saturating_sub(SKIPPED_MAX));
+        }
+        Err(error.into())
+    }
 }
 
 /// Shows every name, since the sender chooses them, and one may be a file such as `.profile`.
-async fn confirm(offer: &opus_fetch::offer::Offer, sender: NodeId) -> bool {
+async fn confirm(offer: &Offer, sender: NodeId) -> bool {
     let sender = shown(&PeerName(sender).to_string()).into_owned();
     note(&format!("{sender} offers {}", describe(offer)));
     if offer.names.len() > super::transfer::NAMES_SHOWN {

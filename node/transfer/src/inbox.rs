@@ -17,7 +17,6 @@ use std::{
 use bytes::Bytes;
 use cap_fs_ext::DirExt;
 use cap_std::{ambient_authority, fs::Dir};
-use opus_core::{NodeId, codec};
 use opus_fetch::{
     Digest,
     manifest::Piece,
@@ -76,12 +75,11 @@ impl InboxTarget {
     /// Checks that the `names` may arrive in the folder `path`, and hashes their earlier copy.
     pub(crate) fn survey(
         path: PathBuf,
-        sender: NodeId,
+        subject: Digest,
         names: &[Bytes],
         is_update: bool,
     ) -> Result<Self, TransferError> {
-        let stage_digest = Digest::of(&codec::encode(&(sender, names)));
-        let stage_name = format!("{STAGE_PREFIX}{stage_digest:?}");
+        let stage_name = format!("{STAGE_PREFIX}{subject:?}");
         let is_resumed = path.join(&stage_name).join(PLACING).exists();
 
         for name in names {

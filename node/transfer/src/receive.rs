@@ -133,8 +133,8 @@ async fn receive(session: &mut Receiving<'_>, to: Destination) -> Result<(), Tra
         }
     };
 
-    let (folder, names) = (path.clone(), offer.names.clone());
-    let survey = move || InboxTarget::survey(folder, sender, &names, is_update);
+    let (folder, names, subject) = (path.clone(), offer.names.clone(), offer.subject(sender));
+    let survey = move || InboxTarget::survey(folder, subject, &names, is_update);
     let target = session.during(survey).await?;
     let pages = session
         .fetch_pages(target.known_pages(&offer.pages))
@@ -167,6 +167,7 @@ async fn receive(session: &mut Receiving<'_>, to: Destination) -> Result<(), Tra
 
     // Until the node has the receipt, the stage shows that the names are this transfer's own.
     let confirm = TransferConfirm {
+        subject: subject.0.into(),
         receipt: session.opening.receipt(sender).0.into(),
     };
     node::insist(async || session.client.call(&confirm).await).await?;

@@ -26,7 +26,8 @@ pub(super) async fn end(ctx: &ServiceCtx, params: TransferRun) -> Empty {
 }
 
 pub(super) async fn confirm(ctx: &ServiceCtx, params: TransferConfirm) -> Empty {
-    ctx.tunnels.confirm_transfer(Digest(*params.receipt)).await;
+    let (subject, receipt) = (Digest(*params.subject), Digest(*params.receipt));
+    ctx.tunnels.confirm_transfer(subject, receipt).await;
     Empty {}
 }
 

@@ -48,6 +48,8 @@ pub struct TransferAccept {
 /// `transfer.confirm`: records that a transfer has arrived.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransferConfirm {
+    /// A digest of its sender and its names. The node keeps the last receipt of each.
+    pub subject: ByteArray<32>,
     /// A digest of its sender, its run and its manifest.
     pub receipt: ByteArray<32>,
 }

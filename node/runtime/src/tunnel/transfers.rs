@@ -82,8 +82,8 @@ pub enum LinkChoice {
 struct TransferRecords {
     /// The run of each `send` that has not ended, with the digest of its user and its arguments.
     unfinished: Vec<(Digest, u64)>,
-    /// See [`Opening::receipt`].
-    receipts: Vec<Digest>,
+    /// The digest of a sender and its names, with the [`Opening::receipt`] of their last transfer.
+    receipts: Vec<(Digest, Digest)>,
 }
 
 /// Keeps the links of a run from programs that wait for a new offer.
@@ -138,10 +138,16 @@ impl Tunnels {
         lock(&self.shared.transfers.senders).remove(&conn);
     }
 
-    /// Records that a transfer has arrived. The node answers its further offers itself.
-    pub async fn confirm_transfer(&self, receipt: Digest) {
+    /// Records that a transfer has arrived. The node answers its further offers itself, until
+    /// another one with the same `subject` may have replaced its files.
+    pub async fn confirm_transfer(&self, subject: Digest, receipt: Digest) {
         let desk = &self.shared.transfers;
-        record(&mut desk.file.content().receipts, receipt);
+        {
+            let receipts = &mut desk.file.content().receipts;
+            receipts.retain(|&(known, _)| known != subject);
+            record(receipts, (subject, receipt));
+        }
+        desk.changed.notify_waiters();
         desk.save().await;
     }
 
@@ -200,18 +206,6 @@ impl Tunnels {
             }
         }
         let opening = Opening::decode(first);
-        let has_arrived = (desk.file.content().receipts).contains(&opening.receipt(peer));
-        if has_arrived {
-            let mut verdict = BytesMut::new();
-            OfferMessage::Whole.encode(&mut verdict);
-            let mut link = EndStream::of_replica(Box::new(link));
-            link.write_all(&verdict).await?;
-            // Closing first would discard the verdict.
-            return tokio::io::copy(&mut link, &mut tokio::io::sink())
-                .await
-                .map(drop);
-        }
-
         let (program, taken) = oneshot::channel();
         desk.park(WaitingLink {
             peer,
@@ -219,7 +213,11 @@ impl Tunnels {
             program,
         });
         let mut program = tokio::select! {
+            biased;
             taken = taken => taken.map_err(io::Error::other)?,
+            () = desk.arrival(opening.receipt(peer)) => {
+                return answer_whole(EndStream::of_replica(Box::new(link))).await;
+            }
             error = link.until_cut() => return Err(error),
         };
 
@@ -258,12 +256,28 @@ impl TransferDesk {
                     && is_among(senders, link.peer, roster)
                     && !awaited.contains(&link.opening.run)
                     && !skipped.contains(&link.opening.receipt(link.peer))
+                    && !self.has_arrived(link.opening.receipt(link.peer))
             }
         };
 
         waiting.retain(|link| !link.program.is_closed());
         let oldest = waiting.iter().position(suits)?;
         Some(waiting.remove(oldest))
+    }
+
+    fn has_arrived(&self, receipt: Digest) -> bool {
+        (self.file.content().receipts.iter()).any(|&(_, known)| known == receipt)
+    }
+
+    /// A sender may offer again while its receiver is still syncing.
+    async fn arrival(&self, receipt: Digest) {
+        loop {
+            let changed = self.changed.notified();
+            if self.has_arrived(receipt) {
+                return;
+            }
+            changed.await;
+        }
     }
 
     /// The records in memory still serve until the node stops.
@@ -289,6 +303,15 @@ impl Drop for AwaitedRun<'_> {
         }
         self.0.changed.notify_waiters();
     }
+}
+
+async fn answer_whole(mut link: EndStream) -> io::Result<()> {
+    let mut verdict = BytesMut::new();
+    OfferMessage::Whole.encode(&mut verdict);
+    link.write_all(&verdict).await?;
+    // Closing first would discard the verdict.
+    tokio::io::copy(&mut link, &mut tokio::io::sink()).await?;
+    Ok(())
 }
 
 /// A word that is no group stands for the machine of that name, which a guest cannot look up.

@@ -1,9 +1,20 @@
 //! Commands and nodes that die, and files that change, in the middle of a transfer.
 
-use std::{fs::File, os::unix::fs::FileExt};
+use std::{
+    fs::{self, File},
+    os::unix::fs::FileExt,
+};
+
+use opus_apps::PeerName;
+use opus_fetch::{
+    Digest,
+    offer::{OfferMessage, Opening},
+};
+use opus_ipc::message::transfers::{TransferAccept, TransferConfirm, TransferOpen};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{Pair, fails, gate::Gate, names_in, spawn};
-use crate::bench::noise;
+use crate::bench::{ends, noise};
 
 /// More than the windows and buffers on the way can hold.
 const BYTES: usize = 16_000_000;
@@ -130,4 +141,80 @@ async fn receiver_of_a_dead_sender_ends_with_the_cause() {
     gate.open();
     fails(&mut receive, 1, "the sender has been silent").await;
     assert!(!pair.bench.path("in/image").exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drop_box_continues_with_a_sender_that_returns() {
+    let pair = pair_with_image().await;
+    let gate = Gate::new(&pair);
+    let mut follow = gate.receive(&pair, "--follow --patience 3");
+    let mut send = pair.send("image");
+    gate.pass(1_000_000).await;
+
+    send.kill().await;
+    gate.open();
+    follow.logs("the sender has been silent").await;
+    pair.send("image").succeeds().await;
+    pair.assert_arrived("image");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn interrupted_send_repeats_a_version_that_another_has_replaced() {
+    let pair = Pair::new().await;
+    let late = pair.bench.join("c", &pair.nodes[0], "").await;
+    let words = format!("report --to {}", late.id().await);
+    for name in ["one", "two"] {
+        pair.write(name, name.as_bytes());
+    }
+
+    for name in ["one", "two", "one"] {
+        fs::rename(pair.bench.path(name), pair.bench.path("report")).unwrap();
+        let mut send = pair.send(&words);
+        pair.receive("in --update").succeeds().await;
+        assert_eq!(pair.read("in/report"), name.as_bytes());
+        send.kill().await;
+        fs::rename(pair.bench.path("report"), pair.bench.path(name)).unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn offer_that_repeats_before_the_receipt_gets_the_verdict() {
+    let pair = Pair::new().await;
+    let sender = pair.nodes[0].connect("send").await;
+    let receiver = pair.nodes[1].connect("receive").await;
+    let opening = Opening {
+        run: 1,
+        manifest: Digest([2; 32]),
+        is_offer: true,
+    };
+    let params = TransferOpen {
+        peer: pair.ids[1].clone(),
+        direct: false,
+    };
+
+    // The links share a tunnel, so the first one waits by the time that the second is taken.
+    let mut links = Vec::new();
+    for run in [1, 2] {
+        let mut link = sender.open_transfer(&params).await.unwrap();
+        link.write_all(&Opening { run, ..opening }.encode())
+            .await
+            .unwrap();
+        links.push(link);
+    }
+    let second = TransferAccept {
+        run: Some(2),
+        ..TransferAccept::default()
+    };
+    receiver.accept_transfer(&second).await.unwrap();
+
+    let PeerName(from) = pair.ids[0].parse().unwrap();
+    let confirm = TransferConfirm {
+        subject: [3; 32].into(),
+        receipt: opening.receipt(from).0.into(),
+    };
+    receiver.call(&confirm).await.unwrap();
+    let length = ends("the verdict", links[0].read_u32()).await.unwrap();
+    let mut frame = vec![0; length as usize];
+    links[0].read_exact(&mut frame).await.unwrap();
+    assert_eq!(OfferMessage::decode(frame.into()), Ok(OfferMessage::Whole));
 }

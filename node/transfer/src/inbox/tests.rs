@@ -3,7 +3,7 @@
 use super::*;
 use crate::SentItem;
 
-const SENDER: NodeId = NodeId([1; 32]);
+const SUBJECT: Digest = Digest([1; 32]);
 
 /// The folder `work` with many small files, and a target beside it.
 struct Folders {
@@ -31,7 +31,7 @@ impl Folders {
     /// Returns an inbox that is ready to place its files.
     fn filled(&mut self, is_update: bool) -> Result<Inbox, TransferError> {
         let path = self.temp.path().join("in");
-        let target = InboxTarget::survey(path, SENDER, &["work".into()], is_update)?;
+        let target = InboxTarget::survey(path, SUBJECT, &["work".into()], is_update)?;
         let (mut inbox, inventory) = Inbox::open(target, self.source.manifest().clone())?;
 
         for number in (0..inventory.len()).filter(|&number| !inventory[number].1) {
