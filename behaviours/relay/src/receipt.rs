@@ -11,7 +11,7 @@ use opus_core::NodeId;
 use crate::header::u64_at;
 
 /// Maximum receipts of a flow, at each node and in each digest. Overflow: the one for the earliest
-/// frame is forgotten.
+/// frame is forgotten, but half of the places are kept for nodes that were left behind.
 pub(crate) const RECEIPTS_MAX: usize = 256;
 
 /// The state of a receiving node. Of two receipts for one frame, the later variant counts.
@@ -114,10 +114,8 @@ impl Receipts {
 
         let heard_at = receipt.seq.max(self.stable.saturating_add(1));
         self.held.insert(key, HeldReceipt { receipt, heard_at });
-        if self.held.len() > RECEIPTS_MAX
-            && let Some((&earliest, _)) = self.held.iter().min_by_key(|(_, held)| held.receipt.seq)
-        {
-            self.held.remove(&earliest);
+        if self.held.len() > RECEIPTS_MAX {
+            self.forget_earliest();
         }
         self.held.contains_key(&key)
     }
@@ -167,6 +165,19 @@ impl Receipts {
         });
         latest.filter(move |receipt| receipt.seq >= first)
     }
+
+    fn forget_earliest(&mut self) {
+        let is_behind = |held: &HeldReceipt| held.receipt.state.is_left_behind();
+        let are_most_behind =
+            self.held.values().filter(|held| is_behind(held)).count() > RECEIPTS_MAX / 2;
+        let majority = self
+            .held
+            .iter()
+            .filter(|(_, held)| is_behind(held) == are_most_behind);
+        if let Some((&earliest, _)) = majority.min_by_key(|(_, held)| held.receipt.seq) {
+            self.held.remove(&earliest);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -209,13 +220,16 @@ mod tests {
     }
 
     #[test]
-    fn full_table_forgets_the_earliest_frame() {
+    fn full_table_forgets_the_earliest_frame_but_no_failure() {
         let mut receipts = Receipts::default();
+        let failure = Receipt::new(NODE, 1, Behind);
+        receipts.add(failure);
         for number in 1..=1_000 {
             assert!(receipts.add(Receipt::of_branch(number, number, Whole)));
         }
 
-        assert!(!receipts.add(Receipt::new(NODE, 1, Behind)));
+        assert!(!receipts.add(Receipt::of_branch(1, 1, Whole)));
+        assert!(receipts.in_force(0).any(|receipt| receipt == failure));
         assert_eq!(receipts.unheard().count(), RECEIPTS_MAX);
         assert!(receipts.set_stable(999));
         assert_eq!(receipts.unheard().count(), 1);

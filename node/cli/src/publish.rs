@@ -102,7 +102,7 @@ pub(super) async fn publish(
 ) -> Result<Exit, Failure> {
     super::sys::map_large_blocks();
     let source = Source::open(args.file.as_deref()).await?;
-    let is_file = source.is_regular() && !args.lines;
+    let is_file = source.is_regular() && !args.lines && (args.file.is_some() || source.is_stored());
     let sinks = args.sinks.or(is_file.then_some(1));
     let args = &PublishArgs {
         sinks,

@@ -39,6 +39,11 @@ pub(crate) fn is_rewritten(before: &fs::Metadata, after: &fs::Metadata) -> bool 
         || (changed(before) != changed(after) && before.nlink() == after.nlink())
 }
 
+/// Whether a file has a name.
+pub(crate) fn is_named(file: &fs::File) -> bool {
+    file.metadata().is_ok_and(|metadata| metadata.nlink() > 0)
+}
+
 /// Gives `file` the permissions of the file that it replaces, and its owner and group if it may.
 pub(crate) fn inherit_access(file: &fs::File, old: &fs::Metadata) -> io::Result<()> {
     let has_group = fchown(file, None, Some(old.gid())).is_ok();

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Minimum wait for a confirmation. The program syncs a file first, and reads nothing meanwhile.
-const CONFIRMATION_WAIT_MIN: Duration = Duration::from_secs(60);
+pub(super) const CONFIRMATION_WAIT_MIN: Duration = Duration::from_secs(60);
 
 /// Read position of a local sink.
 #[derive(Debug, Default)]
@@ -65,7 +65,7 @@ pub(super) struct SinkStream {
     pub(super) end: Option<StreamEnd>,
 }
 
-/// The last frame of a stream, and when it was delivered.
+/// The last frame of a stream, and when the sink last got or consumed a frame.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StreamEnd {
     pub(super) seq: u64,

@@ -470,6 +470,14 @@ impl Complete {
         true
     }
 
+    /// Begins a spool for a second sink, since the slower one would otherwise hold up the other.
+    pub(super) fn spool_for_sinks(&mut self, ctx: &mut Ctx<'_>) {
+        self.files.spools.has_several_sinks = self.cursors.len() > 1;
+        if self.files.spools.is_needless {
+            self.files.reserve_spool(&mut self.ring, ctx);
+        }
+    }
+
     /// Sets the first position of a flow that no parent will push a frame.
     fn open_for_file(&mut self, ctx: &mut Ctx<'_>) {
         let offered = self
@@ -551,6 +559,7 @@ impl Complete {
     fn replace_file(&mut self, ctx: &mut Ctx<'_>, file: SharedFile) {
         self.files.latest = Some(Box::new(file));
         self.files.spools.is_needless = false;
+        self.files.spools.has_several_sinks = self.cursors.len() > 1;
         self.files.spools.end_writing();
         // First, because the eviction may open the flow, at the start that its sinks request.
         self.start_file_sinks(ctx);

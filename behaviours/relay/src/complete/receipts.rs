@@ -80,8 +80,10 @@ impl FlowReceipts {
     }
 
     /// Records that the sink of `cursor` has left. One that owes a confirmation has failed.
-    pub(super) fn on_removed(&mut self, cursor: &Cursor) {
-        self.has_failed |= cursor.stream.confirms && cursor.stream.is_whole && cursor.handed > 0;
+    pub(super) fn on_removed(&mut self, me: NodeId, cursor: &Cursor) {
+        if cursor.stream.confirms && cursor.stream.is_whole && cursor.handed > 0 {
+            self.on_failure(me, cursor.handed);
+        }
     }
 
     /// Records that this node has a stream whole, once all its sinks have.

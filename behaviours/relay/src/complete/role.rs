@@ -10,6 +10,7 @@ use opus_core::{NodeId, Time};
 
 use super::{
     Complete, Role, SourceWindow, Upstream,
+    cursor::CONFIRMATION_WAIT_MIN,
     downstream::{Downstream, Presence, Sinks, SyncState, short_id_of},
     opening::Opening,
     retention::shared_space,
@@ -23,8 +24,8 @@ use crate::{
     digest::Digest,
     flow::FlowId,
     header::{
-        BODY_BYTES, DelayBound, FLAG_COMPLETE, FLAG_LAST, FRAME_MAX, LEFT_MAX, SEAL_BYTES, Sealer,
-        mark_bytes,
+        BODY_BYTES, DELIVERY_LAST, DelayBound, FLAG_COMPLETE, FLAG_LAST, FRAME_MAX, LEFT_MAX,
+        SEAL_BYTES, Sealer, delivery_flags, mark_bytes,
     },
     peer::{PeerIndex, PendingControl},
     policy::Behind,
@@ -448,7 +449,14 @@ impl Complete {
             return false;
         }
         let was_stuck = link.activity.is_stuck();
-        let is_stuck = link.activity.on_tick(ctx, patience_min);
+        let lacking = self.ring.get(link.ack.saturating_add(1));
+        let may_confirm = lacking.is_some_and(|it| delivery_flags(&it.frame) & DELIVERY_LAST != 0);
+        let stall_min = if may_confirm {
+            CONFIRMATION_WAIT_MIN
+        } else {
+            patience_min
+        };
+        let is_stuck = link.activity.on_tick(ctx, stall_min);
         let is_silent = link.activity.is_silent(ctx, patience_min);
         if is_silent {
             link.sync = SyncState::Cut;

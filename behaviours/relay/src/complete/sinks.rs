@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use opus_core::NodeId;
+use opus_core::{NodeId, Time};
 
 use super::{
     Complete, READ_AHEAD, Role,
@@ -72,6 +72,7 @@ impl Complete {
         }
         cursor.acked = cursor.next.map_or(0, |next| next - 1);
         self.cursors.push(cursor);
+        self.spool_for_sinks(ctx);
         self.start_seeks(ctx);
         self.queue_digests(ctx);
         self.on_acked(ctx);
@@ -387,11 +388,14 @@ impl Complete {
     }
 
     /// Records that a local sink has consumed all frames up to `seq`.
-    pub(crate) fn on_taken(&mut self, att: u32, seq: u64) {
+    pub(crate) fn on_taken(&mut self, now: Time, att: u32, seq: u64) {
         let cursor = self.cursors.iter_mut().find(|cursor| cursor.att == att);
         if let Some(cursor) = cursor.filter(|cursor| seq <= cursor.handed) {
             cursor.acked = cursor.acked.max(seq);
             cursor.settle();
+            if let Some(end) = &mut cursor.stream.end {
+                end.at = now;
+            }
         }
     }
 
@@ -422,7 +426,7 @@ impl Complete {
     /// Detaches a local sink.
     pub(crate) fn remove_sink(&mut self, ctx: &mut Ctx<'_>, att: u32) {
         for cursor in self.cursors.extract_if(.., |cursor| cursor.att == att) {
-            self.reports.receipts.on_removed(&cursor);
+            self.reports.receipts.on_removed(ctx.me, &cursor);
         }
         self.on_sinks_advanced(ctx);
     }

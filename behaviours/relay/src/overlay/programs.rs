@@ -216,7 +216,7 @@ impl OpenOverlay {
             let stream = self.streams[handed.at.stream as usize].as_mut();
             let flow = stream.and_then(|stream| stream.flows[handed.at.flow as usize].as_mut());
             if let Some(Flow::Complete(flow)) = flow {
-                flow.on_taken(att, handed.seq);
+                flow.on_taken(ctx.now, att, handed.seq);
             }
         }
         sink.refill(ctx.now, ctx.config, ctx.out);

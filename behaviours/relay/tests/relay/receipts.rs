@@ -101,6 +101,18 @@ fn sink_that_leaves_or_never_confirms_is_behind() {
 }
 
 #[test]
+fn slow_confirmation_outlasts_a_short_stall() {
+    let mut net = net(&[2]);
+    net.policy(policy(Behind::Wait, 8_192).with_stall(ms(2_000)));
+    end_stream(&mut net, 0);
+    net.run_for(ms(30_000));
+    assert!(!states(&net).1);
+
+    confirm(&mut net, 2);
+    assert_eq!(states(&net), (vec![ReceiptState::Whole; 3], true));
+}
+
+#[test]
 fn stalled_sink_gets_a_minute_and_is_forgiven_when_whole() {
     let mut net = net(&[]);
     net.nodes[2].stuck.push(att(2));

@@ -76,6 +76,12 @@ impl Source {
         self.is_regular
     }
 
+    /// Whether it is a stored file. Shells pass here-documents as files without a name, and the
+    /// files of the kernel have no length.
+    pub(super) fn is_stored(&self) -> bool {
+        crate::sys::is_named(&self.file) && FileExtent::of(&self.file).is_some()
+    }
+
     /// Whether a person types the input.
     pub(super) fn is_terminal(&self) -> bool {
         self.file.is_terminal()

@@ -8,6 +8,7 @@ use std::{
     fs::{self, File},
     io::{self, BufWriter, Write},
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
@@ -15,7 +16,7 @@ use bytes::Bytes;
 use opus_keys::StagedFile;
 use opus_text::terminal::Escaping;
 use tokio::{
-    sync::mpsc,
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
     task::{JoinHandle, spawn_blocking},
     time::sleep,
 };
@@ -28,6 +29,8 @@ use crate::{
 
 /// Messages that wait for the thread. Overflow: the receiver waits.
 const QUEUE_MAX: usize = 64;
+/// Their bytes. The node sees no progress while a slow reader takes the last of them.
+const QUEUE_BYTES_MAX: u32 = 512 << 10;
 
 /// Buffer for short messages, bytes. Longer ones are written directly.
 const BUFFER_BYTES: usize = 32 << 10;
@@ -48,13 +51,21 @@ pub(super) enum WriteMode {
 /// The destination of the messages.
 #[derive(Debug)]
 pub(super) struct Writer {
-    /// `None` stands for a frame without a message, which only opens the file.
-    queue: mpsc::Sender<Option<Bytes>>,
+    queue: mpsc::Sender<QueuedMessage>,
+    /// The free bytes of the queue.
+    room: Arc<Semaphore>,
     /// Returns the replacement of an existing file, if it has written one.
     thread: JoinHandle<io::Result<Option<StagedFile>>>,
     /// The destination, as errors name it.
     name: String,
     is_regular: bool,
+}
+
+#[derive(Debug)]
+struct QueuedMessage {
+    /// `None` stands for a frame without a message, which only opens the file.
+    bytes: Option<Bytes>,
+    _room: OwnedSemaphorePermit,
 }
 
 /// The thread's part of a [`Writer`].
@@ -65,7 +76,7 @@ struct Destination {
     is_regular: bool,
     /// Takes the place of `path` until the stream is whole.
     staged: Option<StagedFile>,
-    append: bool,
+    mode: WriteMode,
     lines: bool,
 }
 
@@ -95,12 +106,13 @@ impl Writer {
             staged,
             path: path.map(Path::to_owned),
             is_regular,
-            append: mode == WriteMode::Append,
+            mode,
             lines,
         };
         let (queue, messages) = mpsc::channel(QUEUE_MAX);
         Ok(Self {
             queue,
+            room: Arc::new(Semaphore::new(QUEUE_BYTES_MAX as usize)),
             thread: spawn_blocking(move || destination.write_all(messages)),
             name,
             is_regular,
@@ -108,7 +120,13 @@ impl Writer {
     }
 
     /// Queues a message. An error shows in [`Writer::failed`] and [`Writer::finish`].
-    pub(super) async fn write(&self, message: Option<Bytes>) {
+    pub(super) async fn write(&self, bytes: Option<Bytes>) {
+        let size = u32::try_from(bytes.as_ref().map_or(0, Bytes::len)).unwrap_or(u32::MAX);
+        let room = Arc::clone(&self.room).acquire_many_owned(size.min(QUEUE_BYTES_MAX));
+        let message = QueuedMessage {
+            bytes,
+            _room: room.await.expect("it is never closed"),
+        };
         drop(self.queue.send(message).await);
     }
 
@@ -152,8 +170,8 @@ impl Writer {
 
 impl Destination {
     fn write_all(
-        self,
-        mut messages: mpsc::Receiver<Option<Bytes>>,
+        mut self,
+        mut messages: mpsc::Receiver<QueuedMessage>,
     ) -> io::Result<Option<StagedFile>> {
         let mut next = None;
         // The reader of a FIFO waits for its opening, and then sees the end of this command.
@@ -170,8 +188,8 @@ impl Destination {
         }
         let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
         while let Some(message) = next.or_else(|| messages.blocking_recv()) {
-            if let Some(message) = message {
-                to.write_all(&message)?;
+            if let Some(bytes) = &message.bytes {
+                to.write_all(bytes)?;
                 to.write_all(if self.lines { b"\n" } else { b"" })?;
             }
             next = messages.try_recv().ok();
@@ -185,7 +203,11 @@ impl Destination {
         Ok(self.staged)
     }
 
-    fn open(&self) -> io::Result<File> {
+    fn open(&mut self) -> io::Result<File> {
+        // The file may have appeared while the command has waited.
+        if let (Some(path), None, WriteMode::Replace) = (&self.path, &self.staged, self.mode) {
+            self.staged = stage(path)?;
+        }
         if let Some(staged) = &self.staged {
             return staged.file().try_clone();
         }
@@ -194,10 +216,8 @@ impl Destination {
         };
         let mut options = File::options();
         options.write(true).create(true);
-        options
-            .append(self.append)
-            .truncate(!self.append)
-            .open(path)
+        let appends = self.mode == WriteMode::Append;
+        options.append(appends).truncate(!appends).open(path)
     }
 }
 
@@ -257,5 +277,25 @@ fn unwritable(name: &str, error: &io::Error) -> Failure {
         failure.help("the output is incomplete; free some disk space, and receive it again")
     } else {
         failure
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn file_that_appears_during_the_wait_stays_until_the_end() {
+        let temp = tempfile::tempdir().unwrap();
+        let path = temp.path().join("copy");
+        let writer = Writer::start(Some(&path), WriteMode::Replace, false).unwrap();
+        fs::write(&path, "meanwhile").unwrap();
+
+        writer.write(Some("new".into())).await;
+        drop(writer.queue);
+        let staged = writer.thread.await.unwrap().unwrap().unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "meanwhile");
+        staged.persist().unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "new");
     }
 }

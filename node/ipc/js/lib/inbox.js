@@ -54,7 +54,9 @@ class Inbox {
     this.#latest = track;
     if (track.stream) {
       if (at + track.shift < track.offset) return void (track.seq = at);
-      flags &= ~DUPLICATE;
+      // The frames since the stream's first mark may repeat ones from before that.
+      track.mayRepeat &&= (flags & DUPLICATE) !== 0;
+      if (!track.mayRepeat) flags &= ~DUPLICATE;
     }
     track.isReported = false;
     // Kept frames come without the end marks between them.
@@ -132,7 +134,7 @@ class Inbox {
       // A receiver of one stream must not take two for it.
       const isAnother = offset === 0n || track.stream !== undefined;
       track.gap ||= isAnother && this.stopsAtEnd && this.count > this.#last;
-      Object.assign(track, { stream, offset });
+      Object.assign(track, { stream, offset, mayRepeat: true });
     } else if (at >> BOOT_BITS !== track.seq >> BOOT_BITS) {
       // The sender repeats an unfinished message from its start.
       Object.assign(track, { seq: at - 1n, parts: [], size: 0 });

@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { Inbox } from "opus-ipc/lib/inbox.js";
 
 const [A, B, BOOT] = [Buffer.alloc(32, "a"), Buffer.alloc(32, "b"), 2 ** 40];
-const [GAP, LAST, DIRECT, MORE, NOTICE, MARKED] = [2, 4, 8, 32, 64, 128];
+const [GAP, LAST, DIRECT, DUPLICATE, MORE, NOTICE, MARKED] = [2, 4, 8, 16, 32, 64, 128];
 
 /** Returns the texts of the resulting messages, with `!` before each gap. */
 function push(inbox, ...items) {
@@ -45,6 +45,19 @@ test("a marked stream repeats nothing after a restart", () => {
   const again = [[A, BOOT + 1, MARKED | GAP, `one${mark(0)}`], [A, BOOT + 2, MORE, "t"]];
   assert.deepEqual(push(inbox, ...again, [A, BOOT + 3, 0, "wo"]), ["two"]);
   assert.deepEqual(push(inbox, [A, 2 * BOOT + 1, MARKED, `x${mark(4)}`]), ["!x"]);
+});
+
+test("a late receiver learns of possible repeats", () => {
+  const [inbox, mark] = [new Inbox(), `stream 1${"\x04".padStart(8, "\0")}`.padEnd(40)];
+  for (const [seq, flags, text] of [
+    [6, 0, "six"],
+    [BOOT + 1, MARKED | DUPLICATE, `five${mark}`],
+    [BOOT + 2, DUPLICATE, "six"],
+    [BOOT + 3, 0, "seven"],
+  ]) {
+    inbox.push([A, BOOT + seq, flags, Buffer.from(text)]);
+  }
+  assert.deepEqual(inbox.messages.map(({ duplicate }) => duplicate), [false, true, true, false]);
 });
 
 test("an oversized message becomes a gap", () => {

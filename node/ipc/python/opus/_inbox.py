@@ -39,6 +39,8 @@ class _Track:
     # A frame's offset in that stream less its sequence number, and the offset of the next message.
     shift: int = 0
     offset: int = 0
+    # Whether all frames since the stream's first mark may repeat ones from before that.
+    may_repeat: bool = False
 
 
 class Inbox:
@@ -88,7 +90,9 @@ class Inbox:
             if seq + track.shift < track.offset:
                 track.seq = seq
                 return
-            flags &= ~DUPLICATE
+            track.may_repeat &= bool(flags & DUPLICATE)
+            if not track.may_repeat:
+                flags &= ~DUPLICATE
         # Kept frames come without the end marks between them.
         may_jump = not is_same_run or track.ended or 0 < track.count <= self._last
         jumped = seq != track.seq + 1 and (track.parts or not may_jump)
@@ -127,7 +131,7 @@ class Inbox:
             # A receiver of one stream must not take two for it.
             is_another = offset == 0 or track.stream is not None
             track.gap |= is_another and self.stops_at_end and self.count > self._last
-            track.stream, track.offset = stream, offset
+            track.stream, track.offset, track.may_repeat = stream, offset, True
         elif seq >> BOOT_BITS != track.seq >> BOOT_BITS:
             # The sender repeats an unfinished message from its start.
             track.seq, track.parts = seq - 1, bytearray()

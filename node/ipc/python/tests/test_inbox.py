@@ -2,7 +2,7 @@
 
 import unittest
 
-from opus._inbox import DIRECT, GAP, LAST, MARKED, MORE, NOTICE, Inbox
+from opus._inbox import DIRECT, DUPLICATE, GAP, LAST, MARKED, MORE, NOTICE, Inbox
 
 A, B, BOOT = b"a" * 32, b"b" * 32, 1 << 40
 
@@ -43,6 +43,17 @@ class InboxTest(unittest.TestCase):
         again = (A, BOOT + 1, MARKED | GAP, b"one" + mark(0)), (A, BOOT + 2, MORE, b"t")
         self.assertEqual(push(inbox, *again, (A, BOOT + 3, 0, b"wo")), [(b"two", False)])
         self.assertEqual(push(inbox, (A, 2 * BOOT + 1, MARKED, b"x" + mark(4))), [(b"x", True)])
+
+    def test_late_receiver_learns_of_possible_repeats(self):
+        inbox, mark = Inbox(), b"stream 1" + (4).to_bytes(8, "big") + bytes(24)
+        for seq, flags, data in [
+            (6, 0, b"six"),
+            (BOOT + 1, MARKED | DUPLICATE, b"five" + mark),
+            (BOOT + 2, DUPLICATE, b"six"),
+            (BOOT + 3, 0, b"seven"),
+        ]:
+            inbox.push(A, BOOT + seq, flags, data)
+        self.assertEqual([frame.duplicate for frame in inbox.messages], [False, True, True, False])
 
     def test_oversized_message_becomes_a_gap(self):
         parts = [(A, seq, MORE, bytes(65536)) for seq in range(1, 40)]

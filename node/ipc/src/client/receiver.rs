@@ -72,7 +72,9 @@ impl Receiver {
             spec => spec?,
         };
         let mut receiver = Self {
-            tracker: Tracker::new(has_many_senders(&spec)).starting_with(params.last.unwrap_or(0)),
+            tracker: Tracker::new(has_many_senders(&spec))
+                .starting_with(params.last.unwrap_or(0))
+                .requiring_start(params.whole),
             client,
             params,
             flow,

@@ -31,6 +31,8 @@ pub(super) struct ReceivedStream {
     next: u64,
     /// Hashes all frames so far. `None` if any are missing.
     hasher: Option<Box<blake3::Hasher>>,
+    /// Whether all its frames so far may repeat ones that arrived before its first mark.
+    pub(super) may_repeat: bool,
 }
 
 /// How a stream differs from what its sender has stated.
@@ -90,6 +92,7 @@ impl ReceivedStream {
             marked_seq: seq,
             next: mark.offset,
             hasher: (mark.offset == 0).then(Box::default),
+            may_repeat: true,
         }
     }
 

@@ -123,6 +123,8 @@ pub(super) struct Tracker {
     has_many: bool,
     /// Number of kept messages that were requested from each source.
     last: u64,
+    /// Whether a stream without its start has a gap.
+    needs_start: bool,
     sources: BTreeMap<NodeId, SourceState>,
     /// Number of frames taken, which orders the sources by their latest frame.
     clock: u64,
@@ -165,6 +167,14 @@ impl Tracker {
         Self { last, ..self }
     }
 
+    /// Expects each stream from its start, if `needs_start`.
+    pub(super) fn requiring_start(self, needs_start: bool) -> Self {
+        Self {
+            needs_start,
+            ..self
+        }
+    }
+
     /// Takes the next frame. Frames that were taken before, and direct messages, yield nothing.
     pub(super) fn take(&mut self, mut frame: Frame) -> Arrival {
         if frame.flags & Frame::NOTICE != 0 {
@@ -190,6 +200,10 @@ impl Tracker {
         self.counts.declared = source.stream.as_ref().and_then(ReceivedStream::bytes);
         if let Some(stream) = &mut source.stream {
             stream.add(frame.seq, &frame.data);
+            stream.may_repeat &= frame.flags & Frame::DUPLICATE != 0;
+            if !stream.may_repeat {
+                frame.flags &= !Frame::DUPLICATE;
+            }
         }
         if is_end && let Some(mismatch) = source.stream.as_ref().and_then(ReceivedStream::mismatch)
         {
@@ -314,7 +328,6 @@ impl Tracker {
                 return (source, false);
             };
             skipped = missing;
-            frame.flags &= !Frame::DUPLICATE;
         } else {
             let is_another = mark.is_some_and(|mark| mark.offset == 0 || source.stream.is_some());
             if is_open && !is_kept && is_same_run {
@@ -327,6 +340,10 @@ impl Tracker {
             if is_open && !is_same_run {
                 self.counts.restarts += 1;
                 warnings.push(Warning::Restarted(seq));
+            }
+            // A standby that returns attaches anew, so its node takes this frame for a start.
+            if self.needs_start && mark.is_some_and(|mark| mark.offset > 0) {
+                frame.flags |= Frame::LOST;
             }
             source.stream = mark.map(|mark| ReceivedStream::new(mark, seq));
         }

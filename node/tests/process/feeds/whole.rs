@@ -319,6 +319,13 @@ async fn timed_feed_refuses_a_file() {
 
     bench.fails(PUBLISH_FILE, 1, "cannot carry a file").await;
     bench.json(&format!("{PUBLISH_FILE} --lines")).await;
+
+    // That is how shells pass a here-document.
+    let here = File::open(bench.path("sent")).unwrap();
+    fs::remove_file(bench.path("sent")).unwrap();
+    let mut publish = bench.command("--socket a/s publish feed");
+    let mut publish = Process::spawn(publish.stdin(here), &bench.path("here"));
+    publish.succeeds().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -42,7 +42,8 @@ impl FlowFiles {
 
     /// Gives the kept file a spool, unless it has had one. The frames so far go there too.
     ///
-    /// A member whose only partner is the source needs none. Its programs read as it fetches.
+    /// A member whose only partner is the source needs none for one program, which reads as it
+    /// fetches.
     pub(super) fn reserve_spool(&mut self, ring: &mut Ring, ctx: &mut Ctx<'_>) {
         let Some(file) = self.latest.as_ref().filter(|file| file.is_kept()) else {
             return;
@@ -60,6 +61,7 @@ impl FlowFiles {
 
         let source = self.name.node;
         self.spools.is_needless = source != ctx.me
+            && !self.spools.has_several_sinks
             && ctx.crowd().is_some_and(|crowd| {
                 let partners = crowd.status().partners;
                 partners.iter().all(|partner| partner.peer == source)

@@ -16,6 +16,7 @@ pub(super) struct Spools {
     pub(super) reading: BTreeSet<u64>,
     /// Whether the latest file has no spool because no other member would read it.
     pub(super) is_needless: bool,
+    pub(super) has_several_sinks: bool,
 }
 
 #[derive(Debug)]

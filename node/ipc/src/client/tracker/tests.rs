@@ -228,3 +228,28 @@ fn marks_reveal_gaps_other_streams_and_other_bytes() {
         );
     }
 }
+
+#[test]
+fn late_receiver_learns_of_possible_repeats() {
+    let mut tracker = Tracker::new(false);
+    take(&mut tracker, BOOT + 6, 0, "f", None);
+    take(
+        &mut tracker,
+        2 * BOOT + 1,
+        Frame::DUPLICATE,
+        "e",
+        Some([9, 4]),
+    );
+    take(&mut tracker, 2 * BOOT + 2, Frame::DUPLICATE, "f", None);
+    take(&mut tracker, 2 * BOOT + 3, 0, "g", None);
+    assert_eq!(tracker.counts.duplicates, 2);
+}
+
+#[test]
+fn tail_of_a_stream_is_not_whole() {
+    for needs_start in [false, true] {
+        let mut tracker = Tracker::new(false).requiring_start(needs_start);
+        take(&mut tracker, BOOT + 1, Frame::LAST, "d", Some([9, 3]));
+        assert_eq!(tracker.counts.gaps, u64::from(needs_start));
+    }
+}
