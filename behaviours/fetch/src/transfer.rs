@@ -366,12 +366,13 @@ impl PieceTransfer {
     fn on_piece(&mut self, now: Time, from: NodeId, number: usize, bytes: Vec<u8>) {
         let piece = self.pieces[number];
         let is_forged = Digest::of(&bytes) != piece.digest;
-        if is_forged {
+        // A wrong size would exceed the room on disk. It is the fault of the manifest's origin.
+        let is_misfit = piece.bytes != 0 && bytes.len() != piece.bytes;
+        if is_forged || (is_misfit && from == self.origin) {
             self.outputs.push_back(TransferOutput::Forged(from, number));
         }
 
-        // A wrong size is the manifest's fault, but would exceed the room on disk.
-        if is_forged || (piece.bytes != 0 && bytes.len() != piece.bytes) {
+        if is_forged || is_misfit {
             self.on_disconnected(now, from);
             if self.liars.len() < PEERS_MAX {
                 self.liars.insert(from);

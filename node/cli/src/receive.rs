@@ -1,6 +1,7 @@
 //! `receive`: takes the transfers that `send` offers to this machine.
 
 use std::{
+    collections::VecDeque,
     io::{self, IsTerminal},
     path::{Path, PathBuf},
     time::Duration,
@@ -13,7 +14,7 @@ use opus_ipc::client::Client;
 use opus_transfer::{Destination, Offered, TransferError, next_offer};
 use tokio::{
     task::spawn_blocking,
-    time::{Instant, timeout},
+    time::{Instant, timeout, timeout_at},
 };
 
 use super::{
@@ -31,7 +32,7 @@ use super::{
 };
 use crate::sys::stdio::RawOutput;
 
-/// Failed offers that `--follow` passes over. Overflow: the oldest is tried again.
+/// Failed offers that `--follow` passes over, for its patience. Overflow: the oldest is tried again.
 const SKIPPED_MAX: usize = 256;
 
 /// Options of `receive`.
@@ -63,8 +64,8 @@ struct Receiver<'a> {
     output: &'a mut Output,
     /// The exit code of `--follow`, if it is stopped now.
     exit: Option<Exit>,
-    /// The receipts of the offers that would fail again.
-    skipped: Vec<Digest>,
+    /// The receipts of the offers that have failed, and when to try them again, oldest first.
+    skipped: VecDeque<(Digest, Instant)>,
 }
 
 pub(super) fn receive(
@@ -96,7 +97,7 @@ pub(super) fn receive(
             client,
             output,
             exit: None,
-            skipped: Vec::new(),
+            skipped: VecDeque::new(),
         };
 
         let signal = tokio::select! {
@@ -116,21 +117,33 @@ impl ReceiveArgs {
 impl Receiver<'_> {
     async fn run(&mut self) -> Result<Exit, Failure> {
         let (args, from) = (self.args, self.senders().await?);
-        let mut exit = Exit::Done;
+        let (mut exit, mut is_withdrawn) = (Exit::Done, false);
+        let patience = args.session.silence();
         loop {
             self.exit = args.follow.then_some(exit);
-            let next = next_offer(&self.client, &from, &self.skipped, args.session.silence());
-            let wait = args.wait.unwrap_or(Duration::MAX);
-            let Ok(next) = timeout(wait, next).await else {
+            let wait = if is_withdrawn {
+                Some(patience)
+            } else {
+                args.wait
+            };
+            let wait = wait.unwrap_or(Duration::MAX);
+            let Ok(next) = timeout(wait, self.next_offer(&from)).await else {
+                if is_withdrawn {
+                    return Err(TransferError::SenderLost(patience).into());
+                }
                 let message = format!("nothing was offered within {wait:?}");
                 return Err(Failure::new(Exit::TimedOut, message));
             };
 
             self.exit = None;
             let (receipt, offered) = next?;
+            let has_begun = offered.is_ok();
             let failure = match self.take(receipt, offered).await {
                 Ok(true) if !args.follow => return Ok(Exit::Done),
-                Ok(_) => continue,
+                Ok(_) => {
+                    is_withdrawn |= has_begun && !args.follow;
+                    continue;
+                }
                 Err(failure) => failure,
             };
             // On a stream, the next file would follow a broken one.
@@ -140,6 +153,23 @@ impl Receiver<'_> {
 
             print_error(&failure.to_string());
             exit = Exit::Failed;
+        }
+    }
+
+    async fn next_offer(
+        &mut self,
+        from: &str,
+    ) -> Result<(Digest, Result<Offered, TransferError>), TransferError> {
+        loop {
+            let skipped: Vec<_> = self.skipped.iter().map(|&(receipt, _)| receipt).collect();
+            let next = next_offer(&self.client, from, &skipped, self.args.session.silence());
+            let Some(&(_, until)) = self.skipped.front() else {
+                return next.await;
+            };
+            if let Ok(next) = timeout_at(until, next).await {
+                return next;
+            }
+            self.skipped.pop_front();
         }
     }
 
@@ -225,7 +255,8 @@ impl Receiver<'_> {
 
         // A sender that returns has the same receipt.
         if !matches!(error, TransferError::SenderLost(_)) {
-            self.skipped.push(receipt);
+            let until = Instant::now() + self.args.session.silence().min(Duration::from_hours(1));
+            self.skipped.push_back((receipt, until));
             (self.skipped).drain(..self.skipped.len().saturating_sub(SKIPPED_MAX));
         }
         Err(error.into())

@@ -108,7 +108,12 @@ async fn recipients(
     let view = &population.view;
     // A guest lists only itself, so it cannot check the ids of others.
     let audience = if view.guests.contains(&me) {
-        population.audience(client, text).await?
+        let audience = population.audience(client, text).await?;
+        if audience.circle == Circle::Members || !audience.groups.is_empty() {
+            let message = "a guest cannot list the members or a group";
+            return Err(Failure::usage(message).help("name each machine by its id"));
+        }
+        audience
     } else {
         population.grantees(client, text).await?
     };

@@ -274,7 +274,8 @@ async fn only_the_audience_gets_an_offer() {
     server.text("group add staff desk server").await;
     fs::write(server.home.path("report"), noise(600_000)).unwrap();
 
-    let start = |machine: &Machine, line| spawn(&machine.home, &format!("--socket n/s {line}"));
+    let start =
+        |machine: &Machine, line: &str| spawn(&machine.home, &format!("--socket n/s {line}"));
     let mut outsider = start(&other, "receive in --from anyone");
     let mut wrong_sender = start(&desk, "receive wrong --from visitor");
     let mut send = start(&server, "send report --to staff,visitor");
@@ -288,6 +289,9 @@ async fn only_the_audience_gets_an_offer() {
     outsider.assert_running();
     wrong_sender.assert_running();
     assert!(!other.home.path("in").exists() && !desk.home.path("wrong").exists());
+
+    let line = format!("send in --to members,{}", desk.node.id().await);
+    fails(&mut start(&guest, &line), 2, "a guest cannot list").await;
 
     // An expelled machine is not awaited.
     let mut send = start(&server, "send report --to desk");

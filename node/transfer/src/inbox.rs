@@ -20,6 +20,7 @@ use cap_std::{ambient_authority, fs::Dir};
 use opus_fetch::{
     Digest,
     manifest::Piece,
+    offer::Offer,
     tree::{EntryKind, Extent, TreeManifest},
 };
 
@@ -34,7 +35,7 @@ use crate::{
 const STAGE_PREFIX: &str = ".opus-part-";
 /// The file of a stage that its `receive` locks.
 const LOCK: &str = "lock";
-/// The file that shows that some entries may have their names already.
+/// The file with the digest of the manifest whose entries may have their names already.
 const PLACING: &str = "placing";
 /// The owner's permission to execute. A file that differs in it is replaced.
 const EXECUTABLE: u16 = 0o100;
@@ -44,6 +45,8 @@ const EXECUTABLE: u16 = 0o100;
 pub(crate) struct InboxTarget {
     path: PathBuf,
     stage_name: String,
+    /// See [`Offer::digest`].
+    digest: Digest,
     is_update: bool,
     earlier: LocalTree,
 }
@@ -72,17 +75,21 @@ enum EntryPlace {
 }
 
 impl InboxTarget {
-    /// Checks that the `names` may arrive in the folder `path`, and hashes their earlier copy.
+    /// Checks that the `offer` may arrive in the folder `path`, and hashes its earlier copy.
     pub(crate) fn survey(
         path: PathBuf,
         subject: Digest,
-        names: &[Bytes],
+        offer: &Offer,
         is_update: bool,
     ) -> Result<Self, TransferError> {
-        let stage_name = format!("{STAGE_PREFIX}{subject:?}");
-        let is_resumed = path.join(&stage_name).join(PLACING).exists();
+        let (stage_name, digest) = (format!("{STAGE_PREFIX}{subject:?}"), offer.digest());
+        let mark = sys::open_listed(&path.join(&stage_name).join(PLACING));
+        let mut marked = Digest([0; 32]);
+        let is_marked = mark.and_then(|mark| mark.read_exact_at(&mut marked.0, 0));
+        let is_resumed = is_marked.is_ok() && marked == digest;
 
-        for name in names {
+        let mut inodes = BTreeSet::new();
+        for name in &offer.names {
             let top = path.join(sys::path_of(name));
             // A forged stage could pass somebody else's folder off as an unfinished copy.
             if name
@@ -91,17 +98,30 @@ impl InboxTarget {
             {
                 return Err(TransferError::Reserved(top));
             }
-            if !is_update && !is_resumed && fs::symlink_metadata(&top).is_ok() {
+            let Ok(found) = fs::symlink_metadata(&top) else {
+                continue;
+            };
+            if !is_update && !is_resumed {
                 return Err(TransferError::Exists(top));
+            }
+            // A file system may take `A` and `a` for one name.
+            if sys::sole_inode(&found).is_some_and(|inode| !inodes.insert(inode)) {
+                return Err(TransferError::SameName(top));
             }
         }
 
         Ok(Self {
-            earlier: LocalTree::of_receiver(&path, names)?,
+            earlier: LocalTree::of_receiver(&path, &offer.names)?,
             path,
             stage_name,
+            digest,
             is_update,
         })
+    }
+
+    /// The target for a file that stays in its stage, in the folder `path`.
+    pub(crate) fn temporary(path: PathBuf, subject: Digest) -> Result<Self, TransferError> {
+        Self::survey(path, subject, &Offer::default(), false)
     }
 
     /// Returns each of the `pages` that the manifest of the earlier copy has too.
@@ -184,6 +204,14 @@ impl Inbox {
             }
         }
         Ok(())
+    }
+
+    /// Opens the only file of a whole transfer, which need not get its name.
+    pub(crate) fn only_file(&self) -> Result<File, TransferError> {
+        let opened = self.stage.open(self.staged_name(0));
+        Ok(opened
+            .map_err(|error| self.error_at("read", 0, error))?
+            .into_std())
     }
 
     /// Ends a transfer that has failed. The stage stays if it holds anything.
@@ -382,6 +410,11 @@ fn open_stage(target: &InboxTarget) -> Result<(Dir, Dir, File), TransferError> {
             Ok(()) | Err(_) => {}
         }
         let stage = dir.open_dir_nofollow(name)?;
+        // In a shared folder, its owner could exchange the files after their check.
+        if !sys::is_own(&stage)? {
+            let message = format!("{} belongs to another user", name.display());
+            return Err(io::Error::other(message));
+        }
         let lock = sys::open_writable(&stage, LOCK, 0, true)?;
         Ok((dir, stage, lock))
     };

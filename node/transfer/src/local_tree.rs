@@ -11,17 +11,21 @@ use bytes::Bytes;
 use opus_fetch::{
     manifest::PIECE_BYTES,
     offer::NAMES_MAX,
-    tree::{EntryKind, TreeBuilder, TreeManifest},
+    tree::{EntryKind, TreeBuilder, TreeError, TreeManifest},
 };
 use walkdir::{DirEntry, WalkDir};
 
 use crate::{
     error::{TransferError, cannot},
-    sys::{self, FileExt},
+    sys::{self, FileExt, InodeVersion},
 };
 
 /// The name under which standard input arrives.
 const INPUT_NAME: &str = "stdin";
+
+/// An earlier entry without readable content is listed as a link with this text, so that an update
+/// replaces it.
+const UNREADABLE: &[u8] = b"/unreadable/entry/of/an/earlier/copy";
 
 /// An argument of `send`.
 #[expect(missing_debug_implementations, reason = "a reader has none")]
@@ -32,7 +36,7 @@ pub enum SentItem {
     Input(Box<dyn Read + Send>),
 }
 
-/// Hashed files. Each read checks that its file still has the listed size and time.
+/// Hashed files. Each read checks that its file still has the listed size and times.
 #[derive(Debug)]
 pub struct LocalTree {
     manifest: TreeManifest,
@@ -40,6 +44,8 @@ pub struct LocalTree {
     /// The file of the last read.
     open: Option<(usize, File)>,
     special: Vec<PathBuf>,
+    /// Of each entry.
+    versions: Vec<InodeVersion>,
 }
 
 #[derive(Debug)]
@@ -51,10 +57,12 @@ enum TreeRoot {
 struct Lister {
     builder: TreeBuilder,
     buffer: Vec<u8>,
-    /// Whether to leave out what is unreadable, and to list files that change. An earlier copy may
+    /// Whether to accept what is unreadable, and files that change. An earlier copy may
     /// hold files that the transfer does not touch.
     is_lenient: bool,
     special: Vec<PathBuf>,
+    /// Of each entry.
+    versions: Vec<InodeVersion>,
 }
 
 impl LocalTree {
@@ -155,6 +163,7 @@ impl LocalTree {
             buffer: vec![0; PIECE_BYTES],
             is_lenient,
             special: Vec::new(),
+            versions: Vec::new(),
         };
         for (name, root) in &roots {
             match root {
@@ -170,6 +179,7 @@ impl LocalTree {
             roots,
             open: None,
             special: lister.special,
+            versions: lister.versions,
         })
     }
 
@@ -184,7 +194,8 @@ impl LocalTree {
     fn compare(&self, entry: usize, now: io::Result<Metadata>) -> Result<(), TransferError> {
         let now = now.map_err(|error| self.read_error(entry, error))?;
         let listed = &self.manifest.entries()[entry];
-        if now.is_file() && now.len() == listed.bytes() && sys::stamp_of(&now) == listed.stamp {
+        let is_same = (now.len(), sys::stamp_of(&now)) == (listed.bytes(), listed.stamp);
+        if now.is_file() && is_same && !InodeVersion::of(&now).is_rewritten(self.versions[entry]) {
             return Ok(());
         }
         Err(TransferError::Changed(self.path(entry)))
@@ -221,25 +232,37 @@ impl Lister {
     fn add(&mut self, name: &[u8], found: &DirEntry) -> Result<(), TransferError> {
         let (path, file_type) = (found.path(), found.file_type());
         let kind = if file_type.is_file() {
-            return match sys::open_listed(path) {
-                Ok(file) => self.add_file(found.depth(), name, path, &file),
-                Err(_) if self.is_lenient => Ok(()),
-                Err(error) => Err(cannot("read", path)(error)),
-            };
+            match sys::open_listed(path) {
+                Ok(file) => return self.add_file(found.depth(), name, path, &file),
+                Err(_) if self.is_lenient => EntryKind::Link(UNREADABLE.into()),
+                Err(error) => return Err(cannot("read", path)(error)),
+            }
         } else if file_type.is_dir() {
             EntryKind::Folder
         } else if file_type.is_symlink() {
             let text = fs::read_link(path).map_err(cannot("read", path))?;
             EntryKind::Link(text.into_os_string().into_encoded_bytes().into())
+        } else if self.is_lenient {
+            EntryKind::Link(UNREADABLE.into())
         } else {
             self.special.push(path.to_owned());
             return Ok(());
         };
 
         let metadata = fs::symlink_metadata(path).map_err(cannot("read", path))?;
-        (self.builder)
-            .push(found.depth(), name, &kind, sys::stamp_of(&metadata))
-            .map_err(|error| TransferError::Unlisted(path.to_owned(), error))
+        let pushed = self.push(found.depth(), name, &kind, &metadata);
+        pushed.map_err(|error| TransferError::Unlisted(path.to_owned(), error))
+    }
+
+    fn push(
+        &mut self,
+        depth: usize,
+        name: &[u8],
+        kind: &EntryKind,
+        metadata: &Metadata,
+    ) -> Result<(), TreeError> {
+        self.versions.push(InodeVersion::of(metadata));
+        (self.builder).push(depth, name, kind, sys::stamp_of(metadata))
     }
 
     fn add_file(
@@ -250,9 +273,8 @@ impl Lister {
         file: &File,
     ) -> Result<(), TransferError> {
         let metadata = file.metadata().map_err(cannot("read", path))?;
-        let (size, stamp) = (metadata.len(), sys::stamp_of(&metadata));
-        (self.builder)
-            .push(depth, name, &EntryKind::File(size), stamp)
+        let size = metadata.len();
+        self.push(depth, name, &EntryKind::File(size), &metadata)
             .map_err(|error| TransferError::Unlisted(path.to_owned(), error))?;
 
         for offset in (0..size).step_by(PIECE_BYTES) {

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use opus_core::{Malformed, NodeId};
+use opus_core::{Malformed, NodeId, codec};
 use opus_fetch::{
     Digest,
     offer::{Offer, OfferMessage, Opening},
@@ -26,7 +26,6 @@ use crate::{
     inbox::{Inbox, InboxTarget},
     links::{LinkEvent, Links},
     node::{self, AcceptedLink},
-    sys,
 };
 
 /// An offer that this program has taken from its node. Dropping it leaves it on offer.
@@ -122,25 +121,32 @@ impl Offered {
 
 async fn receive(session: &mut Receiving<'_>, to: Destination) -> Result<(), TransferError> {
     let (sender, offer) = (session.sender, session.offer.clone());
-    let (path, is_update, stream) = match to {
-        Destination::Folder { path, is_update } => (path, is_update, None),
+    let subject = offer.subject(sender);
+    let (path, target, stream) = match to {
+        Destination::Folder { path, is_update } => {
+            let (folder, offer) = (path.clone(), offer.clone());
+            let survey = move || InboxTarget::survey(folder, subject, &offer, is_update);
+            (path, session.during(survey).await?, None)
+        }
         Destination::Stream(_) if (offer.entries, offer.files) != (1, 1) => {
             return Err(TransferError::NoSingleFile);
         }
         Destination::Stream(stream) => {
-            let temp = tempfile::tempdir().map_err(cannot("write into", &std::env::temp_dir()))?;
-            (temp.path().to_owned(), false, Some((temp, stream)))
+            // All pipes have the same name, so only the run tells them apart.
+            let (path, run) = (std::env::temp_dir(), session.opening.run);
+            let stage = Digest::of(&codec::encode(&(sender, run)));
+            session.is_temporary = true;
+            (
+                path.clone(),
+                InboxTarget::temporary(path, stage)?,
+                Some(stream),
+            )
         }
     };
-
-    let (folder, names, subject) = (path.clone(), offer.names.clone(), offer.subject(sender));
-    let survey = move || InboxTarget::survey(folder, subject, &names, is_update);
-    let target = session.during(survey).await?;
     let pages = session
         .fetch_pages(target.known_pages(&offer.pages))
         .await?;
 
-    let only_file = path.join(sys::path_of(&offer.names[0]));
     let open = move || {
         let manifest = TreeManifest::decode(pages)?;
         // The user has agreed to the offer, and the survey has checked only its names.
@@ -157,11 +163,14 @@ async fn receive(session: &mut Receiving<'_>, to: Destination) -> Result<(), Tra
     let mut inbox = session.await_sender().await?;
 
     let place = move || {
-        inbox.place()?;
-        if let Some((_temp, mut stream)) = stream {
-            copy_out(&only_file, &mut stream)?;
-        }
-        Ok(inbox)
+        let Some(mut stream) = stream else {
+            inbox.place()?;
+            return Ok(Some(inbox));
+        };
+        // Nothing stays in the temporary folder if a signal ends the output.
+        let file = inbox.only_file();
+        inbox.remove_stage();
+        copy_out(file?, &mut stream).map(|()| None)
     };
     let inbox = session.during(place).await?;
 
@@ -171,12 +180,13 @@ async fn receive(session: &mut Receiving<'_>, to: Destination) -> Result<(), Tra
         receipt: session.opening.receipt(sender).0.into(),
     };
     node::insist(async || session.client.call(&confirm).await).await?;
-    inbox.remove_stage();
+    if let Some(inbox) = inbox {
+        inbox.remove_stage();
+    }
     Ok(())
 }
 
-fn copy_out(path: &Path, to: &mut dyn Write) -> Result<(), TransferError> {
-    let file = File::open(path).map_err(cannot("read", path))?;
+fn copy_out(file: File, to: &mut dyn Write) -> Result<(), TransferError> {
     let mut from = io::BufReader::with_capacity(opus_fetch::manifest::PIECE_BYTES, file);
     let copied = io::copy(&mut from, to).and_then(|_| to.flush());
     copied.map_err(cannot("write to", Path::new("standard output")))

@@ -91,6 +91,8 @@ struct RecipientWatch {
     /// The start of its wait: when it last had any bytes. A loop of `receive` that fails before its
     /// first byte thus does not prolong that.
     active: Time,
+    /// Whether the files were unchanged when it had all pieces.
+    is_checked: bool,
 }
 
 /// Returns the run of an interrupted `send` with the same `key`, or else the `new` one.
@@ -180,7 +182,7 @@ impl Sending<'_> {
                 }
                 LinkEvent::Message(peer, message) => self.on_message(peer, message)?,
                 LinkEvent::Ready(peer, upload) => self.upload(peer, upload)?,
-                LinkEvent::Closed(peer, _) => self.on_lost(peer),
+                LinkEvent::Closed(peer, _) => self.on_closed(peer),
             }
 
             while let Some(output) = self.transfer.poll_output() {
@@ -291,10 +293,11 @@ impl Sending<'_> {
             }
             OfferMessage::Step(step) => self.transfer.on_step(now, peer, step),
             OfferMessage::Verified => {
-                self.tree.check_all()?;
+                self.check_for(peer)?;
                 self.links.send(peer, &OfferMessage::Unchanged);
             }
             OfferMessage::Whole => {
+                self.check_for(peer)?;
                 self.recipient(peer).problem = None;
                 self.close(peer, RecipientState::Whole);
             }
@@ -317,12 +320,11 @@ impl Sending<'_> {
 
     fn on_progress(&mut self, peer: NodeId, bytes: u64) {
         let now = self.links.now();
-        self.watches.entry(peer).and_modify(|watch| {
-            watch.heard = now;
-            if bytes > 0 {
-                watch.active = now;
-            }
-        });
+        let watch = self.watch(peer);
+        watch.heard = now;
+        if bytes > 0 {
+            watch.active = now;
+        }
 
         let state = RecipientState::Receiving(bytes.min(self.offer.bytes));
         let recipient = self.recipient(peer);
@@ -357,6 +359,14 @@ impl Sending<'_> {
         Ok(())
     }
 
+    /// Errors: a file has changed before `peer` had all pieces, as far as this command can know.
+    fn check_for(&mut self, peer: NodeId) -> Result<(), TransferError> {
+        if std::mem::replace(&mut self.watch(peer).is_checked, true) {
+            return Ok(());
+        }
+        self.tree.check_all()
+    }
+
     /// Errors: a piece has changed, although its file has the same size and time.
     fn verify(&mut self, number: usize) -> Result<(), TransferError> {
         let Some(listed) = self.tree.manifest().piece(number) else {
@@ -376,9 +386,18 @@ impl Sending<'_> {
         self.on_lost(peer);
     }
 
+    /// A receiver that still hashes its earlier copy has no bytes, but has started in time.
+    fn on_closed(&mut self, peer: NodeId) {
+        if self.recipient(peer).state != RecipientState::Waiting {
+            self.watch(peer).active = self.links.now();
+        }
+        self.on_lost(peer);
+    }
+
     /// Offers the transfer again.
     fn on_lost(&mut self, peer: NodeId) {
         self.close(peer, RecipientState::Waiting);
+        self.watch(peer).is_checked = false;
         self.dial(peer, RETRY_PAUSE);
     }
 
@@ -386,6 +405,12 @@ impl Sending<'_> {
         self.links.remove(peer);
         self.transfer.on_disconnected(self.links.now(), peer);
         self.recipient(peer).state = state;
+    }
+
+    fn watch(&mut self, peer: NodeId) -> &mut RecipientWatch {
+        self.watches
+            .get_mut(&peer)
+            .expect("links lead to recipients")
     }
 
     fn recipient(&mut self, peer: NodeId) -> &mut Recipient {

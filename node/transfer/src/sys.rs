@@ -11,13 +11,26 @@ use std::{
 
 use cap_std::fs::{Dir, DirBuilder, DirBuilderExt, OpenOptions, OpenOptionsExt};
 use opus_fetch::tree::{EntryStamp, MODE_BITS};
-use rustix::fs::{AtFlags, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT, utimensat};
+use rustix::{
+    fs::{
+        AtFlags, Mode, OFlags, RenameFlags, Timespec, Timestamps, UTIME_OMIT, renameat_with,
+        utimensat,
+    },
+    io::Errno,
+};
 
 /// The free space of a file system.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DiskRoom {
     pub(crate) free_bytes: u64,
     pub(crate) block_bytes: u64,
+}
+
+/// The time of an inode's last change. Unlike that of modification, no program can set it back.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct InodeVersion {
+    changed: i64,
+    links: u64,
 }
 
 pub(crate) fn path_of(bytes: &[u8]) -> &Path {
@@ -29,6 +42,44 @@ pub(crate) fn stamp_of(metadata: &Metadata) -> EntryStamp {
         mode: u16::try_from(metadata.mode() & u32::from(MODE_BITS)).expect("masked"),
         seconds: metadata.mtime(),
         nanos: metadata.mtime_nsec().try_into().unwrap_or(0),
+    }
+}
+
+impl InodeVersion {
+    pub(crate) fn of(metadata: &Metadata) -> Self {
+        let seconds = metadata.ctime().wrapping_mul(1_000_000_000);
+        Self {
+            changed: seconds.wrapping_add(metadata.ctime_nsec()),
+            links: metadata.nlink(),
+        }
+    }
+
+    /// Whether it shows a write since `earlier`. A backup's new hard link changes the time too.
+    pub(crate) const fn is_rewritten(self, earlier: Self) -> bool {
+        self.changed != earlier.changed && self.links == earlier.links
+    }
+}
+
+/// Identifies an entry that has only one name.
+pub(crate) fn sole_inode(metadata: &Metadata) -> Option<(u64, u64)> {
+    (metadata.is_dir() || metadata.nlink() == 1).then(|| (metadata.dev(), metadata.ino()))
+}
+
+/// Whether `dir` has the owner that this program's files get there. Many file systems map users.
+pub(crate) fn is_own(dir: &Dir) -> io::Result<bool> {
+    let name = format!("owner-{}", std::process::id());
+    drop(dir.remove_file(&name));
+    let file = dir.open_with(&name, OpenOptions::new().write(true).create_new(true))?;
+    let owner = rustix::fs::fstat(file)?.st_uid;
+    dir.remove_file(&name)?;
+    Ok(rustix::fs::fstat(dir)?.st_uid == owner)
+}
+
+/// Renames an entry unless `to` exists. On NFS, only the caller's earlier check shows that.
+pub(crate) fn rename_new(stage: &Dir, from: &str, dir: &Dir, to: &Path) -> io::Result<()> {
+    match renameat_with(stage, from, dir, to, RenameFlags::NOREPLACE) {
+        Err(Errno::INVAL | Errno::NOTSUP) => stage.rename(from, dir, to),
+        renamed => Ok(renamed?),
     }
 }
 

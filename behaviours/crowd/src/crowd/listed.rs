@@ -60,7 +60,8 @@ pub(super) fn spared_offers<'a>(
 
     let dependable = partners.iter().filter(|&(&other, partner)| {
         let supply = &partner.supply;
-        other != peer && supply.is_reliable() && !supply.is_refusing()
+        let has_announced = partner.announcement(tag).is_some();
+        other != peer && has_announced && supply.is_reliable() && !supply.is_refusing()
     });
     // A window shows the rate of a link only once it has filled that.
     let supplies = dependable

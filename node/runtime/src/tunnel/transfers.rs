@@ -9,11 +9,15 @@ use std::{
     io,
     pin::pin,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use bytes::BytesMut;
 use opus_apps::{Audience, RosterView};
-use opus_config::state::{FileKind, StateDir};
+use opus_config::{
+    state::{FileKind, StateDir},
+    wall_clock,
+};
 use opus_core::{Contact, NodeId, OverlayId};
 use opus_fetch::{
     Digest,
@@ -46,6 +50,8 @@ use crate::runtime::Stopped;
 pub(super) const TARGET: Target = Target::first_of(OverlayId(0));
 /// Runs, and receipts, that a node remembers. Overflow: the oldest is forgotten.
 const RECORDS_MAX: usize = 1_024;
+/// After this time, the same command is a new one: its receivers may have deleted their copies.
+const RUN_LIFETIME: Duration = Duration::from_hours(24);
 
 #[derive(Debug, Default)]
 pub(super) struct TransferDesk {
@@ -80,10 +86,19 @@ pub enum LinkChoice {
 /// The file `transfers`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct TransferRecords {
-    /// The run of each `send` that has not ended, with the digest of its user and its arguments.
-    unfinished: Vec<(Digest, u64)>,
+    unfinished: Vec<UnfinishedRun>,
     /// The digest of a sender and its names, with the [`Opening::receipt`] of their last transfer.
     receipts: Vec<(Digest, Digest)>,
+}
+
+/// A `send` that has not ended.
+#[derive(Debug, Serialize, Deserialize)]
+struct UnfinishedRun {
+    /// The digest of its user and its arguments.
+    key: Digest,
+    run: u64,
+    /// Its latest start, in seconds since 1970.
+    started: u64,
 }
 
 /// Keeps the links of a run from programs that wait for a new offer.
@@ -111,25 +126,29 @@ impl Tunnels {
     /// Returns the run of the interrupted `send` with this `key`, or else records the `new` one.
     pub async fn begin_run(&self, conn: u64, key: Digest, new: u64) -> u64 {
         let desk = &self.shared.transfers;
-        {
+        let started = wall_clock::since_1970().as_secs();
+        let run = {
             let (mut senders, mut records) = (lock(&desk.senders), desk.file.content());
-            let mut known = records.unfinished.iter().rev();
+            let unfinished = &mut records.unfinished;
+            unfinished.retain(|known| started.abs_diff(known.started) < RUN_LIFETIME.as_secs());
+
             let is_free = |run| !senders.values().any(|&running| running == run);
-            if let Some(&(_, run)) = known.find(|&&(known, run)| known == key && is_free(run)) {
-                senders.insert(conn, run);
-                return run;
-            }
-            senders.insert(conn, new);
-            record(&mut records.unfinished, (key, new));
-        }
+            let known = unfinished
+                .iter()
+                .rposition(|it| it.key == key && is_free(it.run));
+            let run = known.map_or(new, |at| unfinished.remove(at).run);
+            senders.insert(conn, run);
+            record(unfinished, UnfinishedRun { key, run, started });
+            run
+        };
         desk.save().await;
-        new
+        run
     }
 
     /// Forgets a run, so that the same command sends the same files again.
     pub async fn end_run(&self, run: u64) {
         let desk = &self.shared.transfers;
-        (desk.file.content().unfinished).retain(|&(_, known)| known != run);
+        (desk.file.content().unfinished).retain(|known| known.run != run);
         desk.save().await;
     }
 

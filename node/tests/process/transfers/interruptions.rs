@@ -123,7 +123,11 @@ async fn change_of_a_file_that_has_arrived_fails_the_transfer() {
     let (mut send, mut receive) = (pair.send("first image"), gate.receive(&pair, ""));
     gate.pass(BYTES / 2).await;
 
-    pair.write("first", b"newer");
+    // It keeps its size and time.
+    let time = fs::metadata(pair.bench.path("first")).unwrap().modified();
+    pair.write("first", b"new");
+    let file = File::open(pair.bench.path("first")).unwrap();
+    file.set_modified(time.unwrap()).unwrap();
     gate.open();
     fails(&mut send, 1, "first has changed").await;
     fails(&mut receive, 1, "first has changed").await;
@@ -217,4 +221,20 @@ async fn offer_that_repeats_before_the_receipt_gets_the_verdict() {
     let mut frame = vec![0; length as usize];
     links[0].read_exact(&mut frame).await.unwrap();
     assert_eq!(OfferMessage::decode(frame.into()), Ok(OfferMessage::Whole));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drop_box_takes_a_transfer_once_its_name_is_free() {
+    let pair = Pair::new().await;
+    pair.write("report", b"new");
+    pair.write("in/report", b"earlier");
+    let (mut send, mut follow) = (
+        pair.send("report"),
+        pair.receive("in --follow --patience 3"),
+    );
+    follow.logs("in/report exists").await;
+
+    fs::remove_file(pair.bench.path("in/report")).unwrap();
+    send.succeeds().await;
+    pair.assert_arrived("report");
 }

@@ -69,7 +69,11 @@ impl Inbox {
         for top in (0..entries.len()).filter(|&entry| entries[entry].parent.is_none()) {
             self.require_free(&self.dir, top)?;
         }
-        let marked = self.stage.write(PLACING, []);
+        // All at once, since a change of one hard link would look like one of the others.
+        for theirs in (0..entries.len()).filter_map(|entry| self.kept_as(entry)) {
+            self.target.earlier.check(theirs)?;
+        }
+        let marked = self.stage.write(PLACING, self.target.digest.0);
         marked.map_err(cannot("write into", &self.target.path))?;
 
         let mut open: Option<(Option<usize>, Dir)> = None;
@@ -87,10 +91,8 @@ impl Inbox {
         let is_folder = |&entry: &usize| entries[entry].kind == EntryKind::Folder;
         let folders: Vec<usize> = (0..entries.len()).filter(is_folder).collect();
         for &entry in &folders {
-            let listed = &entries[entry];
-            let timed = (self.open_folder(listed.parent)).and_then(|folder| {
-                sys::set_time(&folder, sys::path_of(&listed.name), listed.stamp)
-            });
+            let parent = self.open_folder(entries[entry].parent);
+            let timed = parent.and_then(|parent| self.set_time(&parent, entry));
             timed.map_err(|error| self.error_at("set the time of", entry, error))?;
         }
 
@@ -104,23 +106,28 @@ impl Inbox {
         let name = sys::path_of(&listed.name);
         self.require_free(folder, entry)?;
 
+        let rename = |staged: &str| {
+            if self.may_replace(entry) {
+                self.stage.rename(staged, folder, name)
+            } else {
+                sys::rename_new(&self.stage, staged, folder, name)
+            }
+        };
         let placed = match (&listed.kind, self.kept_as(entry)) {
             (_, Some(theirs)) => {
-                let earlier = &self.target.earlier;
-                earlier.check(theirs)?;
-                let old = earlier.manifest().entries()[theirs].stamp;
+                let old = self.target.earlier.manifest().entries()[theirs].stamp;
                 if (old.seconds, old.nanos) == (listed.stamp.seconds, listed.stamp.nanos) {
                     return Ok(());
                 }
-                sys::set_time(folder, name, listed.stamp)
+                self.set_time(folder, entry)
             }
             (EntryKind::Folder, None) => sys::create_folder(folder, name, listed.stamp.mode),
-            (EntryKind::File(_), None) => self.stage.rename(self.staged_name(entry), folder, name),
+            (EntryKind::File(_), None) => rename(&self.staged_name(entry)),
             (EntryKind::Link(text), None) => {
                 drop(self.stage.remove_file(NEW_LINK));
                 (self.stage.symlink_contents(sys::path_of(text), NEW_LINK))
                     .and_then(|()| sys::set_time(&self.stage, Path::new(NEW_LINK), listed.stamp))
-                    .and_then(|()| self.stage.rename(NEW_LINK, folder, name))
+                    .and_then(|()| rename(NEW_LINK))
             }
         };
         placed.map_err(|error| self.error_at("write", entry, error))
@@ -130,12 +137,29 @@ impl Inbox {
     /// entries, where a file system takes two names for one.
     fn require_free(&self, folder: &Dir, entry: usize) -> Result<(), TransferError> {
         let name = sys::path_of(&self.manifest.entries()[entry].name);
-        let is_ours = self.places[entry] == EntryPlace::Kept
-            || (self.target.is_update && self.counterparts[entry].is_some());
+        let is_ours = self.places[entry] == EntryPlace::Kept || self.may_replace(entry);
         if !is_ours && folder.symlink_metadata(name).is_ok() {
             return Err(TransferError::Exists(self.final_path(entry)));
         }
         Ok(())
+    }
+
+    fn may_replace(&self, entry: usize) -> bool {
+        self.target.is_update && self.counterparts[entry].is_some()
+    }
+
+    /// An entry that stays may be a colleague's, whose time only its owner can set.
+    fn set_time(&self, folder: &Dir, entry: usize) -> io::Result<()> {
+        let listed = &self.manifest.entries()[entry];
+        match sys::set_time(folder, sys::path_of(&listed.name), listed.stamp) {
+            Err(error)
+                if error.kind() == io::ErrorKind::PermissionDenied
+                    && self.kept_as(entry).is_some() =>
+            {
+                Ok(())
+            }
+            timed => timed,
+        }
     }
 
     /// Opens a folder of the transfer, or else the target.

@@ -24,6 +24,12 @@ impl Folders {
         Self { source, temp }
     }
 
+    /// Lists the source again.
+    fn relist(&mut self) {
+        let work = SentItem::Path(self.temp.path().join("work"));
+        self.source = LocalTree::of_sender(vec![work]).unwrap();
+    }
+
     fn copy(&self, name: &str) -> PathBuf {
         self.temp.path().join("in/work").join(name)
     }
@@ -31,7 +37,8 @@ impl Folders {
     /// Returns an inbox that is ready to place its files.
     fn filled(&mut self, is_update: bool) -> Result<Inbox, TransferError> {
         let path = self.temp.path().join("in");
-        let target = InboxTarget::survey(path, SUBJECT, &["work".into()], is_update)?;
+        let offer = Offer::of(self.source.manifest(), Vec::new());
+        let target = InboxTarget::survey(path, SUBJECT, &offer, is_update)?;
         let (mut inbox, inventory) = Inbox::open(target, self.source.manifest().clone())?;
 
         for number in (0..inventory.len()).filter(|&number| !inventory[number].1) {
@@ -107,4 +114,36 @@ fn kept_file_that_changes_fails_an_update() {
 
     fs::write(folders.copy("12"), "changed").unwrap();
     assert!(matches!(inbox.place(), Err(TransferError::Changed(_))));
+}
+
+#[test]
+fn another_version_does_not_continue_an_interrupted_placing() {
+    let mut folders = Folders::new();
+    folders.interrupt_placing();
+    fs::remove_file(folders.temp.path().join("work/12")).unwrap();
+    folders.relist();
+    assert!(matches!(
+        folders.filled(false),
+        Err(TransferError::Exists(_))
+    ));
+}
+
+#[test]
+fn update_handles_hard_links_and_sockets_in_the_earlier_copy() {
+    let mut folders = Folders::new();
+    for (name, seconds) in [("10", 10), ("11", 11), ("12", 12)] {
+        let file = File::create(folders.temp.path().join("work").join(name)).unwrap();
+        file.set_modified(std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds))
+            .unwrap();
+    }
+    folders.relist();
+    fs::create_dir_all(folders.copy("")).unwrap();
+    fs::write(folders.copy("10"), "").unwrap();
+    for name in ["11", "12"] {
+        fs::hard_link(folders.copy("10"), folders.copy(name)).unwrap();
+    }
+    drop(std::os::unix::net::UnixListener::bind(folders.copy("13")).unwrap());
+
+    folders.filled(true).unwrap().place().unwrap();
+    assert_eq!(fs::read(folders.copy("13")).unwrap(), [13; 3]);
 }

@@ -34,6 +34,8 @@ pub(super) struct Receiving<'a> {
     pub(super) sender: NodeId,
     pub(super) offer: Offer,
     pub(super) opening: Opening,
+    /// Whether the stage serves only this run.
+    pub(super) is_temporary: bool,
     patience: Duration,
     report: &'a mut dyn FnMut(u64),
     links: Links,
@@ -74,6 +76,7 @@ impl<'a> Receiving<'a> {
             sender,
             offer,
             opening,
+            is_temporary: false,
             patience,
             report,
             links,
@@ -159,8 +162,14 @@ impl<'a> Receiving<'a> {
     /// Sends the verdict to the sender.
     pub(super) async fn finish(mut self, failure: Option<&TransferError>) {
         self.keep_only_sender();
-        if let Some(inbox) = self.inbox {
-            inbox.abandon();
+        let is_run_over = matches!(
+            failure,
+            Some(TransferError::SenderFailed(_) | TransferError::Mismatch(_))
+        );
+        match self.inbox {
+            Some(inbox) if self.is_temporary && is_run_over => inbox.remove_stage(),
+            Some(inbox) => inbox.abandon(),
+            None => {}
         }
 
         let verdict = match failure {
@@ -221,6 +230,10 @@ impl<'a> Receiving<'a> {
                 self.poll_transfer()?;
             }
             LinkEvent::Message(peer, OfferMessage::Step(step)) => {
+                // Its heartbeats wait behind its pieces.
+                if peer == self.sender {
+                    self.heard = now;
+                }
                 self.transfer.on_step(now, peer, step);
             }
             LinkEvent::Message(peer, message) if peer == self.sender => {
@@ -234,7 +247,6 @@ impl<'a> Receiving<'a> {
             }
             LinkEvent::Ready(_, LinkUpload::Page(_)) => {}
             LinkEvent::Closed(peer, Some(error)) if peer == self.sender => return Err(error.into()),
-            // A node answers for a receiver that has finished.
             LinkEvent::Message(peer, _) | LinkEvent::Closed(peer, _) => self.close(peer)?,
         }
         Ok(())
@@ -274,7 +286,8 @@ impl<'a> Receiving<'a> {
 
     fn on_accepted(&mut self, link: AcceptedLink) -> Result<(), TransferError> {
         let is_same = link.opening.manifest == self.opening.manifest;
-        if link.peer == self.sender && !is_same {
+        // A second `send` can get the run of one whose node has restarted.
+        if link.peer == self.sender && !is_same && !self.links.has(self.sender) {
             return Err(TransferError::Withdrawn);
         }
 
