@@ -171,14 +171,14 @@ impl Crowd {
     /// States the size of each piece of `flow` by number. Such a flow has no order.
     pub fn set_sizes(&mut self, flow: u64, sizes: Vec<u32>) {
         if let Some(state) = self.flows.get_mut(&flow) {
-            (state.sizes, state.is_ordered) = (sizes, false);
+            (state.listing.sizes, state.listing.is_unordered) = (sizes, true);
         }
     }
 
     /// Lets the early pieces of a listed `flow` go first.
     pub fn prefer_order(&mut self, flow: u64) {
         if let Some(state) = self.flows.get_mut(&flow) {
-            state.is_ordered = true;
+            state.listing.is_unordered = false;
         }
     }
 

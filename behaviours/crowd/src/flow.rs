@@ -45,19 +45,25 @@ pub(crate) struct CrowdFlow {
     pub(crate) urgent: BTreeSet<u64>,
     /// Pieces that became available since the last announcement. Drained by each announcement.
     pub(crate) news: Vec<u64>,
-    /// The size of each piece by number, if the driver knows them beforehand.
-    pub(crate) sizes: Vec<u32>,
-    /// At the source of a listed flow: granted pieces, each with its receiver and the time at
-    /// which it is offered again. Bounded by the held pieces.
-    pub(crate) withheld: BTreeMap<u64, (NodeId, Time)>,
-    /// Whether early pieces go first.
-    pub(crate) is_ordered: bool,
+    pub(crate) listing: FlowListing,
     usual_bytes: usize,
     /// Of a stream: the held pieces.
     pub(crate) live: BTreeMap<u64, StoredPiece>,
     pub(crate) parities: Parities,
     /// Present at the source.
     pub(crate) dealer: Option<Box<Dealer>>,
+}
+
+/// What only a flow has whose driver knows its pieces beforehand.
+#[derive(Debug, Default)]
+pub(crate) struct FlowListing {
+    /// The size of each piece by number.
+    pub(crate) sizes: Vec<u32>,
+    /// At the source: granted pieces, each with its receiver and the time at which it is offered
+    /// again. Bounded by the held pieces.
+    pub(crate) withheld: BTreeMap<u64, (NodeId, Time)>,
+    /// Whether early pieces have no advantage.
+    pub(crate) is_unordered: bool,
 }
 
 impl CrowdFlow {
@@ -76,9 +82,7 @@ impl CrowdFlow {
             requested: BTreeSet::new(),
             urgent: BTreeSet::new(),
             news: Vec::new(),
-            sizes: Vec::new(),
-            withheld: BTreeMap::new(),
-            is_ordered: true,
+            listing: FlowListing::default(),
             usual_bytes: PIECE_BYTES,
             live: BTreeMap::new(),
             parities: Parities::default(),
@@ -128,7 +132,7 @@ impl CrowdFlow {
 
     /// Whether the driver has stated the sizes of all pieces.
     pub(crate) const fn is_listed(&self) -> bool {
-        !self.sizes.is_empty()
+        !self.listing.sizes.is_empty()
     }
 
     pub(crate) fn lacks(&self, number: u64) -> bool {
@@ -188,7 +192,7 @@ impl CrowdFlow {
     /// The size of a piece, or else that of recent ones.
     pub(crate) fn bytes_of(&self, number: u64) -> usize {
         let listed = usize::try_from(number).ok();
-        let listed = listed.and_then(|index| self.sizes.get(index));
+        let listed = listed.and_then(|index| self.listing.sizes.get(index));
         let known = listed.map(|&bytes| bytes as usize);
         let known = known.or_else(|| Some(self.live.get(&number)?.bytes));
         known.unwrap_or(self.usual_bytes).max(REQUEST_BYTES_MIN)

@@ -32,7 +32,7 @@ use super::{
 };
 use crate::sys::stdio::RawOutput;
 
-/// Failed offers that `--follow` passes over, for its patience. Overflow: the oldest is tried again.
+/// Failed offers that `--follow` passes over, for its patience. Overflow: the oldest returns.
 const SKIPPED_MAX: usize = 256;
 
 /// Options of `receive`.

@@ -55,17 +55,19 @@ impl From<TransferError> for Failure {
         let failure = Self::failed(terminal::line(&error.to_string()));
         match error {
             TransferError::Node(error) => error.into(),
-            TransferError::Special(_) => failure.help("send its content as standard input, with `-`"),
+            TransferError::Special(_) => {
+                failure.help("send its content as standard input, with `-`")
+            }
             TransferError::SameName(_) | TransferError::TooManyPaths => {
                 failure.help("send their folder instead")
             }
-            TransferError::Exists(_) => failure.help(
-                "receive into another folder, or replace it with --update; the transfer stays on offer",
-            ),
-            TransferError::NoRoom { .. } | TransferError::OtherKind(_) => {
-                failure.help("make room, or receive into another folder; the transfer stays on offer")
+            TransferError::Exists(_) => failure
+                .help("receive into another folder, or use --update; the transfer stays on offer"),
+            TransferError::NoRoom { .. } | TransferError::OtherKind(_) => failure
+                .help("make room, or receive into another folder; the transfer stays on offer"),
+            TransferError::NoSingleFile => {
+                failure.help("name a folder; the transfer stays on offer")
             }
-            TransferError::NoSingleFile => failure.help("name a folder; the transfer stays on offer"),
             TransferError::Changed(_)
             | TransferError::Mismatch(_)
             | TransferError::SenderFailed(_)

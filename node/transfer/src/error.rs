@@ -31,13 +31,13 @@ pub enum TransferError {
     Changed(PathBuf),
     #[error("{} exists", .0.display())]
     Exists(PathBuf),
-    #[error("{} is a folder at only one of the two machines, and an update deletes nothing", .0.display())]
+    #[error("{} is a folder at only one machine, and an update deletes nothing", .0.display())]
     OtherKind(PathBuf),
     #[error("{} is named like an unfinished transfer", .0.display())]
     Reserved(PathBuf),
     #[error("another `receive` is writing the same names into {}", .0.display())]
     Locked(PathBuf),
-    #[error("the disk of {} is too full: the transfer needs {needed} bytes, and {free} are free", path.display())]
+    #[error("the disk of {} is too full: it needs {needed} bytes, and has {free}", path.display())]
     NoRoom {
         path: PathBuf,
         needed: u64,

@@ -317,7 +317,7 @@ impl Crowd {
                 .map(|request| request.piece.number)
                 .collect::<Vec<_>>(),
         };
-        let number = choice.pick(flow.is_ordered, &mut self.rng)?;
+        let number = choice.pick(!flow.listing.is_unordered, &mut self.rng)?;
         flow.on_requested(number, groups);
 
         let partner = self.partners.get_mut(&peer)?;

@@ -25,22 +25,22 @@ pub(super) fn grant(
     flow: &mut CrowdFlow,
     number: u64,
 ) -> bool {
-    let withheld = flow.withheld.get(&number);
+    let withheld = flow.listing.withheld.get(&number);
     let is_granted =
         flow.can_serve(number) && (is_alone || withheld.is_none_or(|&(_, until)| until <= now));
 
     if is_granted {
-        flow.withheld.insert(number, (to, now + WITHHELD));
+        flow.listing.withheld.insert(number, (to, now + WITHHELD));
     }
     is_granted
 }
 
 /// The pieces of `flow` that are held and not withheld.
 pub(super) fn grantable(now: Time, flow: &mut CrowdFlow) -> PieceSet {
-    flow.withheld.retain(|_, (_, until)| now < *until);
+    flow.listing.withheld.retain(|_, (_, until)| now < *until);
 
     let mut offers = flow.held.clone();
-    for &number in flow.withheld.keys() {
+    for &number in flow.listing.withheld.keys() {
         offers.remove(&(number..number + 1));
     }
     offers

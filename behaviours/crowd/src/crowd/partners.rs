@@ -98,7 +98,9 @@ impl Crowd {
     /// Reports that the link to `peer` has closed, with all that was on its way.
     pub fn on_disconnected(&mut self, now: Time, peer: NodeId) {
         for flow in self.flows.values_mut() {
-            flow.withheld.retain(|_, (receiver, _)| *receiver != peer);
+            flow.listing
+                .withheld
+                .retain(|_, (receiver, _)| *receiver != peer);
         }
         self.remove_partner(now, peer);
     }
@@ -311,7 +313,7 @@ impl Crowd {
         let mut is_stalled = false;
         for (&tag, flow) in &mut self.flows {
             let (next, waited) = (flow.wanted.start, now.since(flow.advanced_at));
-            if !self.bulk.is_file() || !flow.sizes.is_empty() || !flow.lacks(next) {
+            if !self.bulk.is_file() || flow.is_listed() || !flow.lacks(next) {
                 continue;
             }
 

@@ -113,7 +113,9 @@ proptest! {
             0..12,
         ),
     ) {
-        let content = |(seed, &size): (u8, &usize)| (0..251).map(move |n| n ^ seed).cycle().take(size);
+        let content = |(seed, &size): (u8, &usize)| {
+ let bytes = (0..251).map(move |n| n ^ seed);
+ bytes.cycle().take(size) };
         let files: Vec<Vec<u8>> = (0..).zip(&sizes).map(content).map(Vec::from_iter).collect();
         let tree = flat(&files);
 

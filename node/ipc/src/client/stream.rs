@@ -4,6 +4,8 @@
 //! restart. Only marks show whether a frame continues a stream, repeats a part of it, or begins
 //! another one.
 
+use rand::{TryRng, rngs::SysRng};
+
 use super::Batch;
 use crate::message::stream::StreamMark;
 
@@ -53,8 +55,9 @@ pub enum Mismatch {
 impl SentStream {
     pub(super) fn new() -> Self {
         Self {
-            #[expect(clippy::disallowed_methods, reason = "runs of a program must differ")]
-            id: rand::random(),
+            id: SysRng
+                .try_next_u64()
+                .expect("the system has random numbers"),
             hasher: Box::default(),
             bytes: None,
             offset: 0,
