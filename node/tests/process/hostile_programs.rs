@@ -201,9 +201,11 @@ async fn slow_consumer_is_disconnected_without_affecting_others() {
             }
         }
     };
-    let publishing = bench.start("--socket n/s publish film --file file --sinks 1");
+    let line = "--socket n/s publish film --file file --sinks 1 --json";
+    let publishing = bench.fails(line, 1, "was left behind");
     let (file, sent) = ends("the transfer", async { tokio::join!(reading, publishing) }).await;
-    assert_eq!(sent.unwrap()["bytes"], file.len());
+    let sent: Value = serde_json::from_slice(&sent.stdout).unwrap();
+    assert_eq!(sent["bytes"], file.len());
     assert!(file == fs::read(bench.path("file")).unwrap());
     while let Some(frame) = without_credit.frame().await {
         if let FromNode::End { end, .. } = frame {

@@ -10,7 +10,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use opus_apps::{Spec, SpecError};
 use opus_ipc::{
     client::{Attachment, CallError},
-    message::Frame,
+    message::{Code, Frame},
 };
 use rand::{Rng, RngExt};
 
@@ -104,7 +104,7 @@ impl<R: Rng> Market<R> {
 }
 
 /// Sends a tick every `interval` until `stop` returns true. Returns the number of ticks once every
-/// joined receiver has acknowledged them.
+/// joined receiver has acknowledged them, or is left behind: each one checks its own ticks.
 pub async fn publish<R: Rng>(
     attachment: &Attachment,
     market: &mut Market<R>,
@@ -118,8 +118,15 @@ pub async fn publish<R: Rng>(
         let last = stop(tick.number);
         attachment.send(vec![tick.encode()], last).await?;
         if last {
-            attachment.flush().await?;
-            return Ok(tick.number + 1);
+            let is_behind = |error: &CallError| {
+                error
+                    .fault()
+                    .is_some_and(|it| it.code == Code::SlowConsumer)
+            };
+            return match attachment.flush().await {
+                Err(error) if !is_behind(&error) => Err(error),
+                Ok(()) | Err(_) => Ok(tick.number + 1),
+            };
         }
     }
 }
