@@ -348,6 +348,11 @@ impl Complete {
         if self.files.latest.is_none() && self.files.last_piece == 0 {
             return false;
         }
+        // No piece arrives while a paused sink fills the window.
+        self.files.spools.has_several_readers = self.cursors.len() + self.links.len() > 1;
+        if self.files.spools.is_needless {
+            self.files.reserve_spool(&mut self.ring, ctx);
+        }
         self.files.review_loss(&self.ring, ctx);
         self.review_file(ctx);
 
@@ -470,14 +475,6 @@ impl Complete {
         true
     }
 
-    /// Begins a spool for a second sink, since the slower one would otherwise hold up the other.
-    pub(super) fn spool_for_sinks(&mut self, ctx: &mut Ctx<'_>) {
-        self.files.spools.has_several_sinks = self.cursors.len() > 1;
-        if self.files.spools.is_needless {
-            self.files.reserve_spool(&mut self.ring, ctx);
-        }
-    }
-
     /// Sets the first position of a flow that no parent will push a frame.
     fn open_for_file(&mut self, ctx: &mut Ctx<'_>) {
         let offered = self
@@ -559,7 +556,6 @@ impl Complete {
     fn replace_file(&mut self, ctx: &mut Ctx<'_>, file: SharedFile) {
         self.files.latest = Some(Box::new(file));
         self.files.spools.is_needless = false;
-        self.files.spools.has_several_sinks = self.cursors.len() > 1;
         self.files.spools.end_writing();
         // First, because the eviction may open the flow, at the start that its sinks request.
         self.start_file_sinks(ctx);

@@ -72,7 +72,6 @@ impl Complete {
         }
         cursor.acked = cursor.next.map_or(0, |next| next - 1);
         self.cursors.push(cursor);
-        self.spool_for_sinks(ctx);
         self.start_seeks(ctx);
         self.queue_digests(ctx);
         self.on_acked(ctx);

@@ -23,7 +23,7 @@ use crate::{
     flow::FlowRef,
     header::{
         BODY_BYTES, DELAY_ACK, FrameKind, HEADER_BYTES, Header, Hop, PARALLEL, SIGNATURE_BYTES,
-        data_of, is_piece, rewrite, tag_and_seq,
+        data_of, is_piece, mark_bytes, rewrite, tag_and_seq,
     },
     overlay::failover::wire::EDGE_TAG,
     peer::{
@@ -115,7 +115,8 @@ impl Forward {
                 report(ended);
             }
             let signature = usize::from(is_piece(&head[4..])) * SIGNATURE_BYTES;
-            run.get_or_insert((tag, 0)).1 += payload.saturating_sub(signature) as u64;
+            let added = signature + mark_bytes(&head[4..]);
+            run.get_or_insert((tag, 0)).1 += payload.saturating_sub(added) as u64;
         }
         if let Some(ended) = run {
             report(ended);

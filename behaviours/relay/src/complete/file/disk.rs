@@ -61,7 +61,7 @@ impl FlowFiles {
 
         let source = self.name.node;
         self.spools.is_needless = source != ctx.me
-            && !self.spools.has_several_sinks
+            && !self.spools.has_several_readers
             && ctx.crowd().is_some_and(|crowd| {
                 let partners = crowd.status().partners;
                 partners.iter().all(|partner| partner.peer == source)

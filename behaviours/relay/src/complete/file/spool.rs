@@ -16,7 +16,8 @@ pub(super) struct Spools {
     pub(super) reading: BTreeSet<u64>,
     /// Whether the latest file has no spool because no other member would read it.
     pub(super) is_needless: bool,
-    pub(super) has_several_sinks: bool,
+    /// Whether there are several sinks and children, of which one could hold up the others.
+    pub(super) has_several_readers: bool,
 }
 
 #[derive(Debug)]
