@@ -141,6 +141,9 @@ impl Receiver<'_> {
             let failure = match self.take(receipt, offered).await {
                 Ok(true) if !args.follow => return Ok(Exit::Done),
                 Ok(_) => {
+                    if has_begun {
+                        note("the sender has left; waiting for it, or for another transfer");
+                    }
                     is_withdrawn |= has_begun && !args.follow;
                     continue;
                 }

@@ -63,7 +63,10 @@ impl From<TransferError> for Failure {
             }
             TransferError::Exists(_) => failure
                 .help("receive into another folder, or use --update; the transfer stays on offer"),
-            TransferError::NoRoom { .. } | TransferError::OtherKind(_) => failure
+            TransferError::OtherKind(_) => {
+                failure.help("move it away; the transfer stays on offer")
+            }
+            TransferError::NoRoom { .. } => failure
                 .help("make room, or receive into another folder; the transfer stays on offer"),
             TransferError::NoSingleFile => {
                 failure.help("name a folder; the transfer stays on offer")

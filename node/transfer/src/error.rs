@@ -55,7 +55,7 @@ pub enum TransferError {
     SenderFailed(String),
     #[error("the sender has been silent for {0:?}")]
     SenderLost(Duration),
-    /// The offer is gone before any piece, or the same command now offers other content.
+    /// The sender has left for now, or the same command offers other content.
     #[error("the sender has withdrawn its offer")]
     Withdrawn,
     #[error(transparent)]

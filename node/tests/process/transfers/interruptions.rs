@@ -148,16 +148,18 @@ async fn receiver_of_a_dead_sender_ends_with_the_cause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn drop_box_continues_with_a_sender_that_returns() {
+async fn drop_box_takes_another_transfer_until_its_sender_returns() {
     let pair = pair_with_image().await;
     let gate = Gate::new(&pair);
-    let mut follow = gate.receive(&pair, "--follow --patience 3");
+    let mut follow = gate.receive(&pair, "--follow");
     let mut send = pair.send("image");
     gate.pass(1_000_000).await;
 
     send.kill().await;
     gate.open();
-    follow.logs("the sender has been silent").await;
+    follow.logs("the sender has left").await;
+    pair.write("note", b"first");
+    pair.send("note").succeeds().await;
     pair.send("image").succeeds().await;
     pair.assert_arrived("image");
 }

@@ -27,6 +27,8 @@ use crate::{
 
 /// Maximum links, each with buffers of two pieces. Overflow: further receivers are refused.
 const LINKS_MAX: usize = 24;
+/// Without the sender's link and without pieces for this long, other offers get their turn.
+const RETURN_TIME: Duration = Duration::from_secs(2);
 
 /// One transfer at its receiver. Each waiting method serves all links meanwhile.
 pub(super) struct Receiving<'a> {
@@ -224,7 +226,10 @@ impl<'a> Receiving<'a> {
                 let bytes = self.transfer.bytes();
                 self.links.send(self.sender, &OfferMessage::Progress(bytes));
                 (self.report)(bytes);
-                if now.since(self.heard) > self.patience {
+                let is_stuck = !self.links.has(self.sender) && self.transfer.missing() > 0;
+                if is_stuck && now.since(self.heard) > RETURN_TIME {
+                    return Err(TransferError::Withdrawn);
+                } else if now.since(self.heard) > self.patience {
                     return Err(TransferError::SenderLost(self.patience));
                 }
                 self.poll_transfer()?;
