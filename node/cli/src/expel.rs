@@ -27,6 +27,7 @@ use super::{
     members::{mention, uninformed, wait_for_members},
     network_key::NetworkKeyArg,
     output::{Output, ask, warn},
+    state::stranded_stores,
 };
 
 /// Statements in one call, which then stays within the limits of a message.
@@ -41,7 +42,7 @@ pub(super) struct ExpelArgs {
     /// Only show whom it would expel and lock out
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask before it locks out other members, and go on if no earlier member returns
+    /// Go on if it locks out other members or stops a store, or if no earlier member returns
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -88,6 +89,12 @@ pub(super) async fn expel(
     }
 
     let locked_out = locked_out(&list.machines, &ids, &me.node);
+    let going = locked_out
+        .iter()
+        .flat_map(|machine| parse_node(&machine.peer));
+    let going = going.chain(targets.iter().copied()).collect();
+    let stores = stranded_stores(&client, &expelled(&list.machines, &[]), &going).await?;
+    protect_stores(&stores, args)?;
     announce(&locked_out, args)?;
     if !args.dry_run {
         let loses_inviter = view
@@ -98,7 +105,9 @@ pub(super) async fn expel(
     }
 
     let locked_out: Vec<_> = locked_out.iter().map(|machine| &machine.peer).collect();
-    let document = json!({"expelled": ids, "locked_out": locked_out, "dry_run": args.dry_run});
+    let document = json!({
+        "expelled": ids, "locked_out": locked_out, "stores": stores, "dry_run": args.dry_run,
+    });
     output.done(&document, |to| {
         let verb = if args.dry_run {
             "would expel"
@@ -138,6 +147,24 @@ fn locked_out<'a>(
             && !targets.contains(&machine.peer)
     };
     machines.iter().filter(is_locked_out).collect()
+}
+
+/// An expulsion cannot be undone, and a store without its hosts cannot even be exported.
+fn protect_stores(stores: &[String], args: &ExpelArgs) -> Result<(), Failure> {
+    if stores.is_empty() {
+        return Ok(());
+    }
+
+    let message = format!(
+        "this leaves no majority of hosts for the store of {}",
+        stores.join(", ")
+    );
+    if args.yes || args.dry_run {
+        warn(&message);
+        return Ok(());
+    }
+    let help = "let its owner move or export it first, or add --yes if the machine is lost";
+    Err(Failure::failed(message).unchanged().help(help))
 }
 
 /// Only a terminal is asked, so that a script expels an inviter without a flag.

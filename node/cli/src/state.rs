@@ -20,7 +20,7 @@ use self::args::{SecretCommand, StateCommand};
 pub(super) use self::{
     args::{SecretArgs, StateArgs, StoreOptions},
     change::{StoreChange, down_hosts, recover_table},
-    notices::{check_ban, has_stores, warn_of_revoked_hosts, warn_of_update},
+    notices::{check_ban, has_stores, stranded_stores, warn_of_revoked_hosts, warn_of_update},
     plan::StoreWishes,
     show::show_table,
 };

@@ -36,11 +36,11 @@ pub use opus_keys::{Defect, FileKind};
 
 pub use self::space::size;
 pub use self::{
-    boots::{BOOTS_MAX, Boots, next_boot},
+    boots::{BOOTS_MAX, Boots, doubt_stores, next_boot},
     journal::{Frames, Journal},
     layout::{
         COMPONENTS_DIR, CONTENT_DIR, PROGRAMS_DIR, STORE_EXTENSION, STORE_MOVED_EXTENSION,
-        STORES_DIR,
+        STORES_DIR, STORES_LINEAGE,
     },
     space::Priority,
 };

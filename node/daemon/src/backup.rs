@@ -1,8 +1,8 @@
 //! Copies a node into one file and back: its identity, keys, settings and state.
 //!
 //! `archive` is the format, `pack` chooses the files, and `unpack` puts them in place. Moving a
-//! node into the system service uses the same two steps. A backup has no stores, since an old
-//! copy must not vote; `export` is the format in which an owner saves one.
+//! node into the system service uses the same two steps. A backup has no stores;
+//! `export` is the format in which an owner saves one.
 
 mod archive;
 pub mod export;

@@ -7,7 +7,7 @@ use opus_config::{
     Config,
     identity::{self, Identity},
     settings::Settings,
-    state::{StateDir, next_boot},
+    state::{StateDir, doubt_stores, next_boot},
     wall_clock::since_1970,
 };
 use opus_runtime::{
@@ -59,6 +59,7 @@ impl Files {
             let msg = "the data directory was copied or restored; if it is older than the last \
                        run, check `shares`, `gateway`, `name` and `limit`";
             events.push((Level::Warn, msg.to_owned()));
+            doubt_stores(dir, boots.count)?;
         }
         let (anchors, defect) = Anchors::load(dir.clone());
         events.extend(defect.map(|defect| (Level::Warn, defect)));

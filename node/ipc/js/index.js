@@ -4,7 +4,7 @@
 const { Attachment } = require("./lib/attachment.js");
 const { Connection, Stream, patiently } = require("./lib/connection.js");
 const { OpusError, Refused, NodeGone, Interrupted, Closed } = require("./lib/errors.js");
-const { Store } = require("./lib/state.js");
+const { Store, known } = require("./lib/state.js");
 const { openTunnel } = require("./lib/tunnel.js");
 const { Wire, socketPaths } = require("./lib/wire.js");
 
@@ -77,7 +77,8 @@ class Node {
     });
   }
 
-  state(app, { bucket, permit } = {}) {
+  state(app, options) {
+    const { bucket, permit } = known(options, ["bucket", "permit"]);
     const call = async (method, params) => {
       if (this.#connection.lost) await this.#reconnect();
       return this.#connection.call(method, params);

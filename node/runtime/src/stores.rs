@@ -204,8 +204,11 @@ impl NodeStores {
             return;
         }
 
-        let uptime = Duration::from_micros(self.env.handle.clock().now().as_micros());
-        let swept = spawn_blocking(move || files.sweep(&kept, &running, &banned, uptime));
+        let running = running
+            .into_iter()
+            .map(|store| (store, self.stores.is_whole(store)));
+        let running = running.collect();
+        let swept = spawn_blocking(move || files.sweep(&kept, &running, &banned));
         for message in swept.await.unwrap_or_default() {
             self.env.warn(message);
         }
@@ -213,10 +216,10 @@ impl NodeStores {
 }
 
 impl NodeEnvironment {
-    /// Errors: `limits.disk` has no room for a store with this quota, and the fix.
-    pub fn check_room(&self, overlay: OverlayId, bytes_max: u64) -> Result<(), String> {
+    /// Holds the room for a store with this quota. Errors: `limits.disk` has none, and the fix.
+    pub fn promise_room(&self, overlay: OverlayId, bytes_max: u64) -> Result<(), String> {
         self.files
-            .check_room(overlay, bytes_max)
+            .promise_room(overlay, bytes_max)
             .map_err(|missing| {
                 let missing = opus_config::units::about(missing);
                 format!(
@@ -291,7 +294,7 @@ impl Environment for NodeEnvironment {
             if is_banned {
                 Err("its operator has banned the application".to_owned())
             } else if is_willing || self.is_local_owner(&owner) {
-                self.check_room(overlay, bytes_max)
+                self.promise_room(overlay, bytes_max)
             } else {
                 Err(
                     "it does not host this application; run `opus-node limit --hosting all` there"

@@ -96,12 +96,6 @@ impl StoreApp {
         is_named && !self.spec.revoked.contains(&node)
     }
 
-    /// Whether a host that gives up its file leaves a majority, which can take it in again. The
-    /// `voters` that it knows of tell whether the former hosts have left.
-    pub(crate) fn can_rejoin(&self, voters: usize) -> bool {
-        self.table.hosts.len() > 2 || self.table.members().count().min(voters) > 2
-    }
-
     /// The right that `permit` gives `node`. Errors: `denied`, with the cause.
     pub fn right_by(
         &self,
@@ -162,12 +156,5 @@ mod tests {
         restored.spec.retired = true;
         let successor = StoreApp::after(Some(&restored), [1; 32], spec(3, 1)).unwrap();
         assert_eq!(successor.table.generation, 1);
-    }
-
-    #[test]
-    fn former_host_that_has_left_makes_no_majority() {
-        let app = StoreApp::after(None, [1; 32], spec(1, 1)).unwrap();
-        assert!(app.can_rejoin(3));
-        assert!(!app.can_rejoin(2));
     }
 }

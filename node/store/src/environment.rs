@@ -74,25 +74,28 @@ pub trait Environment: Send + Sync + 'static {
     fn warn(&self, message: String);
 }
 
-/// An open file.
+/// The open files of a copy.
 #[derive(Debug)]
 pub struct StoreFile {
-    /// Its bytes.
+    /// The database.
     pub backend: Box<dyn StorageBackend>,
-    /// Its time of creation, in any unit, if the system knows it. A copy has another.
+    /// The changes since its last checkpoint.
+    pub journal: Box<dyn StorageBackend>,
+    /// Changes when the files are copied or restored, if the system can tell.
     pub birth: Option<u64>,
     /// Whether it is a copy that has replaced its original, and so is no backup.
     pub is_moved: bool,
 }
 
 impl StoreFile {
-    /// A file that is open for reading and writing.
-    pub fn of(file: File) -> io::Result<Self> {
+    /// Both files are open for reading and writing.
+    pub fn of(file: File, journal: File) -> io::Result<Self> {
         let created = file.metadata()?.created().ok();
         let created = created.and_then(|at| at.duration_since(SystemTime::UNIX_EPOCH).ok());
 
         Ok(Self {
             backend: Box::new(FileBackend::new(file)),
+            journal: Box::new(FileBackend::new(journal)),
             birth: created.and_then(|at| at.as_nanos().try_into().ok()),
             is_moved: false,
         })

@@ -25,10 +25,12 @@ use crate::{
     raft::{self, LEADER_SILENCE_MAX, MemberNode, Proposal, Raft, Runtime},
     storage::{Disk, Log, Machine, ReadView, Summary},
     transport::{Links, Transport},
+    trust::Trust,
     wire::{self, Age, Answer, Ask, Query, Reply, unavailable, unexpected, unknown},
 };
 
 mod follower;
+mod recovery;
 mod survey;
 mod upkeep;
 
@@ -47,6 +49,8 @@ pub(crate) struct RunningCopy {
     app: AppWatch,
     backlog: Mutex<Backlog>,
     freshness: Mutex<Freshness>,
+    /// When this copy last took a leader's message or gave a vote, or else when it started.
+    led_at: Mutex<Duration>,
     read_begun: Notify,
     round_confirmed: Notify,
     /// The snapshot that is arriving. Its pages take this lock in order.
@@ -66,11 +70,12 @@ impl RunningCopy {
         let transport = Arc::new(Transport::new(env, store, Arc::clone(disk)));
 
         let links = Links(Arc::clone(&transport));
-        let config = Arc::new(raft::config());
+        let config = Arc::new(raft::config(disk.doubt().is_none()));
         let raft = Raft::new(disk.id(), config, links, log.clone(), machine.clone());
         let raft = Runtime::scope(seed, Box::pin(raft)).await;
 
-        let host = Self {
+        Ok(Self {
+            led_at: Mutex::new(transport.env.now()),
             raft: raft.map_err(io::Error::other)?,
             summary: machine.summary(),
             log,
@@ -82,9 +87,7 @@ impl RunningCopy {
             read_begun: Notify::new(),
             round_confirmed: Notify::new(),
             incoming: Arc::default(),
-        };
-        host.update_can_rejoin();
-        Ok(host)
+        })
     }
 
     pub(crate) async fn stop(&self) {
@@ -107,6 +110,7 @@ impl RunningCopy {
 
     /// Passes a write to the leader.
     pub(crate) async fn write(&self, write: Write) -> Reply {
+        self.require_trust()?;
         let leader = self.leader()?;
         if leader == self.env().me() {
             return self.propose(write).await;
@@ -169,6 +173,7 @@ impl RunningCopy {
         let Age::Within(staleness_ms) = age else {
             return Ok(());
         };
+        self.require_trust()?;
         if !self.is_voter() {
             return Err(unavailable("it does not vote"));
         }
@@ -185,6 +190,7 @@ impl RunningCopy {
 
     /// The commit index, after a majority has confirmed that this copy leads.
     pub(crate) async fn read_index(&self) -> Result<u64, Fault> {
+        self.require_trust()?;
         let confirmed = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await;
         let (read, _) = confirmed.map_err(|_| no_majority())?;
         Ok(read.index())
@@ -197,6 +203,11 @@ impl RunningCopy {
 
     pub(crate) fn has_data(&self) -> bool {
         self.summary.borrow().totals.settings.is_some()
+    }
+
+    /// Whether it votes, and has had all that its last leader had committed.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.has_data() && self.is_voter() && self.require_trust().is_ok()
     }
 
     pub(crate) fn disk(&self) -> &Arc<Disk> {
@@ -225,6 +236,20 @@ impl RunningCopy {
         self.app.borrow().clone()
     }
 
+    fn require_trust(&self) -> Result<(), Fault> {
+        let problem = self.transport.trust().problem();
+        problem.map_or(Ok(()), |problem| Err(unavailable(problem)))
+    }
+
+    fn voter_nodes(&self) -> Vec<NodeId> {
+        let members = Arc::clone(&self.raft.metrics().borrow_watched().membership_config);
+        let members = members.membership();
+        let nodes = members
+            .voter_ids()
+            .filter_map(|copy| members.get_node(&copy));
+        nodes.map(|node| node.0).collect()
+    }
+
     fn is_voter(&self) -> bool {
         self.raft.voter_ids().any(|voter| voter == self.disk().id())
     }
@@ -237,6 +262,7 @@ impl RunningCopy {
         let answered_at = metrics.last_quorum_acked.as_ref();
 
         metrics.state == ServerState::Leader
+            && self.transport.trust() == Trust::Full
             && (is_alone || answered_at.is_some_and(|at| at.elapsed() < LEADER_SILENCE_MAX))
     }
 

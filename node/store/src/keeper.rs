@@ -1,4 +1,4 @@
-//! Keeps the copy of one store running: opens its file, and replaces it if it cannot be trusted.
+//! Keeps the copy of one store running: opens its file, and replaces it if it is damaged.
 
 use std::{
     io,
@@ -18,7 +18,7 @@ use crate::{
     app::{StoreApp, StoreId},
     environment::{Environment, Task, blocking},
     host::{AppWatch, RunningCopy},
-    storage::{Disk, ReadView, damaged, is_damage},
+    storage::{Disk, is_damage},
     wire::unavailable,
 };
 
@@ -114,6 +114,11 @@ impl CopyState {
         self.host.is_none() && self.problem.is_none()
     }
 
+    /// Whether the copy has all that a leader has sent it.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.host.as_ref().is_some_and(|host| host.is_whole())
+    }
+
     /// Why the copy has no data.
     pub(crate) fn problem(&self) -> Option<String> {
         let has_data = self.host.as_ref().is_some_and(|host| host.has_data());
@@ -173,7 +178,7 @@ impl KeeperTask {
         result.and(closed.await)
     }
 
-    /// A file reuses no page during an export or a snapshot, and then keeps its size.
+    /// A file keeps the size that it had with the rows of a snapshot beside its own.
     async fn shrink(&self) -> io::Result<()> {
         let (env, store) = (Arc::clone(&self.env), self.store);
         let shrunk = blocking(&*self.env, move || {
@@ -206,13 +211,7 @@ impl KeeperTask {
         let opened = blocking(&*self.env, move || {
             env.check_size(store)?;
             let file = env.open_file(store)?;
-            let disk = Disk::open(env, file)?;
-
-            let voters = ReadView::open(&disk)?.summary.voters();
-            if disk.is_copied() && app.is_some_and(|app| app.can_rejoin(voters)) {
-                return Err(damaged("it is a copy, perhaps from a backup"));
-            }
-            Ok(disk)
+            Disk::open(env, file)
         });
         opened.await
     }
@@ -245,7 +244,7 @@ impl KeeperTask {
             return "its disk is full; free some space there".to_owned();
         } else if matches!(
             error.kind(),
-            io::ErrorKind::Unsupported | io::ErrorKind::QuotaExceeded
+            io::ErrorKind::Unsupported | io::ErrorKind::QuotaExceeded | io::ErrorKind::Interrupted
         ) {
             return error.to_string();
         } else if !is_damage(error) {
@@ -254,7 +253,7 @@ impl KeeperTask {
 
         let (env, store) = (Arc::clone(&self.env), self.store);
         match blocking(&*self.env, move || env.set_aside(store)).await {
-            Ok(()) => format!("its file was damaged or outdated ({error}), and is set aside"),
+            Ok(()) => format!("its file was damaged ({error}), and is set aside"),
             Err(cause) => format!("its file is damaged ({error}), and cannot be moved: {cause}"),
         }
     }

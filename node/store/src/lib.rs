@@ -2,12 +2,12 @@
 //!
 //! [`Stores`] is all that a node runs. It keeps a *copy* for each spec that lists the node, serves
 //! other nodes' messages, and sends the calls of local programs to a host. openraft orders the
-//! writes, and redb keeps each copy in one file. Sockets, files and clocks come from an
+//! writes, and redb keeps each copy, behind a journal. Sockets, files and clocks come from an
 //! [`Environment`], so the tests run this code on a paused clock, with disks that lose power.
 //!
 //! Our own decisions are pure functions: `command` applies a write, `backlog` admits one, `members`
-//! chooses the next change of a group, `freshness` tells whether a read may be local, and
-//! `compaction` which part of the log may go.
+//! chooses the next change of a group, `freshness` tells whether a read may be local,
+//! `compaction` which part of the log may go, and `trust` whether a restored copy may vote.
 //!
 //! Limitations: Raft survives crashes, but no host that lies. A minority accepts no writes, and no
 //! host is replaced without the owner.
@@ -33,6 +33,7 @@ mod spares;
 mod storage;
 mod stores;
 mod transport;
+mod trust;
 mod wire;
 
 pub use self::{

@@ -2,7 +2,7 @@
 //!
 //! A voter that returns with an older file has forgotten votes and entries. Each message therefore
 //! carries a [`Stamp`] that counts its file's syncs, and the highest one seen of the recipient. A
-//! copy whose earlier run had more syncs than its file gives the file up, and joins anew.
+//! copy whose earlier run had more syncs than its file is in [doubt](crate::trust).
 //!
 //! Limitations: only a member that has run all the while remembers the stamp.
 

@@ -26,12 +26,10 @@ use crate::{
 
 /// Two followers then cost an idle leader less than 1 kB/s, with all headers.
 const HEARTBEAT_MS: u64 = 700;
-/// A follower stands for election after the maximum plus a draw between both: 2.3 to 2.6 s.
-const ELECTION_MS_MIN: u64 = 1_000;
-const ELECTION_MS_MAX: u64 = 1_300;
-/// A leader that no majority has answered for this long may have a successor.
-pub(crate) const LEADER_SILENCE_MAX: Duration =
-    Duration::from_millis(ELECTION_MS_MIN + ELECTION_MS_MAX);
+/// A leader that no majority has answered for this long may have a successor, and takes no writes.
+/// Followers stay loyal for as long. That outlasts a pause of 1.3 s, or round trips of 1.1 s.
+const LEASE_MS: u64 = 2_300;
+pub(crate) const LEADER_SILENCE_MAX: Duration = Duration::from_millis(LEASE_MS);
 
 openraft::declare_raft_types!(
     pub(crate) Types:
@@ -78,19 +76,21 @@ pub(crate) struct MembershipForm(Vec<BTreeSet<CopyId>>, Vec<(CopyId, NodeId)>);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct EntryForm(LogIdForm, Option<Bytes>, Option<MembershipForm>);
 
-pub(crate) fn config() -> Config {
+pub(crate) fn config(may_lead: bool) -> Config {
     Config {
         heartbeat_interval: HEARTBEAT_MS,
-        election_timeout_min: ELECTION_MS_MIN,
-        election_timeout_max: ELECTION_MS_MAX,
+        // openraft waits this long again after the lease, so `host::upkeep` stands earlier.
+        election_timeout_min: LEASE_MS - 300,
+        election_timeout_max: LEASE_MS,
+        enable_elect: may_lead,
         enable_pre_vote: Some(true),
         // A leader that can send but not receive must let the others elect a new one.
-        quorum_loss_probe_interval: Some(2 * ELECTION_MS_MAX),
+        quorum_loss_probe_interval: Some(2 * LEASE_MS),
         backoff: Some("100ms 100ms 200ms ...500ms".to_owned()),
         // `compaction` decides.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX / 2,
-        // `peers` replaces such a follower where it can. Otherwise its reply would stop the leader.
+        // A restored follower has lost entries, and `trust` keeps it from voting without them.
         allow_log_reversion: Some(true),
         api_batch_capacity: Some(256),
         ..Config::default()
@@ -122,9 +122,9 @@ impl LogIdForm {
     }
 }
 
-impl MembershipForm {
-    pub(crate) fn voters(&self) -> usize {
-        self.0.iter().flatten().collect::<BTreeSet<_>>().len()
+impl EntryForm {
+    pub(crate) const fn index(&self) -> u64 {
+        self.0.index()
     }
 }
 

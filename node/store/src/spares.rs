@@ -1,5 +1,5 @@
 //! Finds the file to export at a host whose copy has no data: that of a retired, moved, replaced
-//! or outdated store.
+//! or damaged store.
 //!
 //! Opening a file verifies all of it, which may outlast a call. It then goes on for the next call.
 
@@ -33,8 +33,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 pub(crate) struct Spares {
     /// At most one file opens at a time.
     opening: Mutex<Option<SpareOpening>>,
-    /// An export locks its file, so further ones share its view. Bounded by the exports.
-    exported: Mutex<BTreeMap<StoreId, Weak<ReadView>>>,
+    /// An export locks its file, so further ones share it. Bounded by the exports.
+    exported: Mutex<BTreeMap<StoreId, Weak<Disk>>>,
 }
 
 /// Which files may be exported as a store.
@@ -49,50 +49,50 @@ pub(crate) struct SpareSearch {
 struct SpareOpening {
     store: StoreId,
     asked_at: Duration,
-    view: Shared<BoxFuture<'static, Result<Arc<ReadView>, Fault>>>,
+    disk: Shared<BoxFuture<'static, Result<Arc<Disk>, Fault>>>,
 }
 
 impl Spares {
-    pub(crate) async fn view(
+    pub(crate) async fn disk(
         &self,
         env: &Arc<dyn Environment>,
         search: SpareSearch,
-    ) -> Result<Arc<ReadView>, Fault> {
+    ) -> Result<Arc<Disk>, Fault> {
         let store = search.store;
-        if let Some(view) = lock(&self.exported).get(&store).and_then(Weak::upgrade) {
-            return Ok(view);
+        if let Some(disk) = lock(&self.exported).get(&store).and_then(Weak::upgrade) {
+            return Ok(disk);
         }
 
         let busy = || Fault::new(Code::Busy, "it is verifying a file");
-        let view = {
+        let disk = {
             let mut opening = lock(&self.opening);
             let opening = opening.get_or_insert_with(|| SpareOpening {
                 store,
                 asked_at: env.now(),
-                view: open(Arc::clone(env), search).boxed().shared(),
+                disk: open(Arc::clone(env), search).boxed().shared(),
             });
             if opening.store != store {
                 return Err(busy());
             }
             opening.asked_at = env.now();
-            opening.view.clone()
+            opening.disk.clone()
         };
 
-        let view = timeout(PATIENCE, view).await.map_err(|_| busy())?;
-        let view = view.inspect(|view| {
-            lock(&self.exported).insert(store, Arc::downgrade(view));
+        let disk = timeout(PATIENCE, disk).await.map_err(|_| busy())?;
+        let disk = disk.inspect(|disk| {
+            lock(&self.exported).insert(store, Arc::downgrade(disk));
         });
         lock(&self.opening).take_if(|opening| opening.store == store);
-        view
+        disk
     }
 
     pub(crate) fn expire(&self, now: Duration) {
         lock(&self.opening).take_if(|opening| now.saturating_sub(opening.asked_at) > PAUSE_MAX);
-        lock(&self.exported).retain(|_, view| view.strong_count() > 0);
+        lock(&self.exported).retain(|_, disk| disk.strong_count() > 0);
     }
 }
 
-async fn open(env: Arc<dyn Environment>, search: SpareSearch) -> Result<Arc<ReadView>, Fault> {
+async fn open(env: Arc<dyn Environment>, search: SpareSearch) -> Result<Arc<Disk>, Fault> {
     let SpareSearch {
         store,
         is_host,
@@ -106,8 +106,9 @@ async fn open(env: Arc<dyn Environment>, search: SpareSearch) -> Result<Arc<Read
 
         let mut failure = io::Error::other("it has no file with data");
         for (id, file) in files {
-            match Disk::open(Arc::clone(&owner), file).and_then(|disk| ReadView::open(&disk)) {
-                Ok(view) if was_deployed(&view) => return Ok(Arc::new(view)),
+            let disk = Disk::open(Arc::clone(&owner), file);
+            match disk.and_then(|disk| Ok((was_deployed(&ReadView::open(&disk)?), disk))) {
+                Ok((true, disk)) => return Ok(disk),
                 Ok(_) => {}
                 Err(error) if is_locked(&error) && running.contains(&id) => {}
                 Err(error) if is_damage(&error) => failure = error,
@@ -118,8 +119,8 @@ async fn open(env: Arc<dyn Environment>, search: SpareSearch) -> Result<Arc<Read
         Err(failure)
     };
 
-    let view = blocking(&*env, find).await;
-    view.map_err(|error| {
+    let disk = blocking(&*env, find).await;
+    disk.map_err(|error| {
         if is_locked(&error) {
             Fault::new(Code::Busy, error.to_string())
         } else {

@@ -1,14 +1,12 @@
-//! The file of one copy: its log, its replicated rows, and what only this host knows.
+//! The files of one copy: its log, its replicated rows, and what only this host knows.
 //!
-//! All share one redb database, so its commits reach the disk in order. Only votes and entries wait
-//! for a sync. Applying them does not, because a restart applies them again.
+//! All share one redb database, whose commits stay in memory until a *checkpoint*. That writes and
+//! syncs whole pages, so it is rare: a vote, a compaction, or a full journal. In between, an entry
+//! is durable once it is appended to the journal.
 
 use std::{
     fmt, io,
-    sync::{
-        Arc, Mutex, PoisonError, RwLock,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+    sync::{Arc, Mutex, PoisonError, RwLock},
 };
 
 use opus_core::codec;
@@ -18,26 +16,37 @@ use redb::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+use self::{
+    journal::{Journal, JournalEnd, JournalRecord},
+    scan::Scans,
+};
 pub(crate) use self::{
     log::Log,
     machine::{Machine, SnapshotRows, Summary},
-    view::{ReadView, Row},
+    scan::{Row, Scan},
+    view::{ReadView, entry_of},
 };
 use crate::{
     environment::{Environment, StoreFile, blocking, lock},
     raft::CopyId,
+    trust::Doubt,
 };
 
 mod backend;
+mod journal;
 mod log;
 mod machine;
+mod scan;
 #[cfg(test)]
 mod tests;
 mod view;
 
-const FORMAT: u32 = 1;
-/// The system's cache holds the rest.
-const CACHE_BYTES: usize = 4 << 20;
+/// Format 1 has no journal, and its summary no digest.
+const FORMAT: u32 = 2;
+/// Half of it holds changed pages until a checkpoint. The system's cache holds the rest.
+const CACHE_BYTES: usize = 16 << 20;
+/// A doubted copy skips so many syncs, so that its peers take it for newer than its earlier file.
+const SYNCS_SKIPPED: u64 = 1 << 32;
 /// redb verifies pages only when it opens a file, so each row has a checksum of its own.
 const CHECKSUM_BYTES: usize = 4;
 
@@ -60,10 +69,10 @@ pub(crate) struct Disk {
     database: RwLock<Option<Database>>,
     id: CopyId,
     birth: Option<u64>,
-    is_copied: bool,
-    /// Commits that the disk has confirmed, in the life of the file.
-    syncs: AtomicU64,
-    has_unsynced: AtomicBool,
+    journal: Journal,
+    scans: Scans,
+    /// Each checkpoint stores it.
+    doubt: Mutex<Option<Doubt>>,
     /// The first error of the file. redb accepts no commit after one.
     failure: Mutex<Option<io::Error>>,
 }
@@ -73,14 +82,18 @@ struct Identity {
     format: u32,
     id: CopyId,
     birth: Option<u64>,
+    /// The number of the last checkpoint. The journal's records count on from it.
     syncs: u64,
+    #[serde(default)]
+    doubt: Option<Doubt>,
 }
 
-/// Whether a commit waits for the disk.
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// How a change becomes durable.
 enum Commit {
+    /// By a checkpoint, before the call returns.
     Synced,
-    Lazy,
+    /// By this record, at the journal's next sync.
+    Journaled(JournalRecord),
 }
 
 impl Disk {
@@ -99,9 +112,7 @@ impl Disk {
         };
         drop(reading);
         if stored.as_ref().is_some_and(|stored| stored.format > FORMAT) {
-            return Err(io::Error::other(
-                "a newer release wrote it; upgrade this node",
-            ));
+            return Err(newer_release());
         }
 
         let is_new = stored.is_none();
@@ -110,24 +121,35 @@ impl Disk {
             id: env.random(),
             birth: file.birth,
             syncs: 0,
+            doubt: None,
         });
-        let births = identity.birth.zip(file.birth);
+        let is_copied = !file.is_moved && file.birth.is_some() && identity.birth != file.birth;
+        let doubt = identity.doubt.or(is_copied.then_some(Doubt::Restored));
+        let (journal, records) = Journal::open(file.journal, identity.id, identity.syncs)?;
         let disk = Self {
             env,
             database: RwLock::new(Some(database)),
             id: identity.id,
             birth: file.birth,
-            is_copied: !file.is_moved && births.is_some_and(|(stored, actual)| stored != actual),
-            syncs: identity.syncs.into(),
-            has_unsynced: false.into(),
+            journal,
+            scans: Scans::default(),
+            doubt: Mutex::new(doubt),
             failure: Mutex::default(),
         };
 
+        // This writes nothing yet, so that a full disk still allows an export.
+        disk.change(|writing| {
+            if identity.format < FORMAT {
+                machine::add_digest(writing)?;
+            }
+            if doubt.is_some() {
+                log::withdraw_lead(writing)?;
+            }
+            machine::replay(writing, records)
+        })?;
+        disk.journal.lock().is_due = identity.format < FORMAT || is_copied;
         if is_new || file.is_moved {
-            disk.transact(Commit::Synced, |writing| {
-                writing.open_table(ROWS).map_err(io_error)?;
-                writing.open_table(LOG).map(drop).map_err(io_error)
-            })?;
+            disk.transact(Commit::Synced, |_| Ok(()))?;
         }
         Ok(Arc::new(disk))
     }
@@ -136,30 +158,39 @@ impl Disk {
         self.id
     }
 
-    /// Whether the file was copied since its last commit, and so may come from a backup.
-    pub(crate) const fn is_copied(&self) -> bool {
-        self.is_copied
+    pub(crate) fn doubt(&self) -> Option<Doubt> {
+        *lock(&self.doubt)
     }
 
+    /// Stores `doubt`. `seen`: the most syncs that a peer has seen of this copy. Blocks.
+    pub(crate) fn set_doubt(&self, doubt: Option<Doubt>, seen: u64) -> io::Result<()> {
+        let mut end = self.journal.lock();
+        *lock(&self.doubt) = doubt;
+        let number = self.journal.next_number().max(seen);
+        self.checkpoint(&mut end, number.saturating_add(SYNCS_SKIPPED), |_| Ok(()))
+    }
+
+    /// Grows with each change that the disk has confirmed, in the life of the file.
     pub(crate) fn syncs(&self) -> u64 {
-        self.syncs.load(Ordering::Acquire)
+        self.journal.synced()
     }
 
     pub(crate) fn failure(&self) -> Option<io::Error> {
         lock(&self.failure).as_ref().map(duplicate)
     }
 
-    /// Syncs what was applied since the last entry, so that a lone host restarts with it.
+    /// Makes all changes so far durable.
     pub(crate) async fn flush(self: &Arc<Self>) -> io::Result<()> {
-        if !self.has_unsynced.load(Ordering::Relaxed) {
+        if self.journal.is_synced() {
             return Ok(());
         }
-        self.run(|disk| disk.transact(Commit::Synced, |_| Ok(())))
-            .await
+        self.run(|disk| disk.journal.sync()).await
     }
 
     /// Releases the file, even while tasks still hold this. Blocks.
     pub(crate) fn close(&self) {
+        // No change may reach the journal once another run can open it.
+        let _end = self.journal.lock();
         let database = self.database.write();
         database.unwrap_or_else(PoisonError::into_inner).take();
     }
@@ -204,36 +235,56 @@ impl Disk {
         commit: Commit,
         change: impl FnOnce(&WriteTransaction) -> io::Result<T>,
     ) -> io::Result<T> {
+        let mut end = self.journal.lock();
+        let Commit::Journaled(record) = commit else {
+            return self.checkpoint(&mut end, self.journal.next_number(), change);
+        };
+
+        let result = self.change(change)?;
+        // After a failed record, a later one would leave a hole.
+        let appended = self.journal.append(&mut end, &record);
+        if !appended.inspect_err(|_| end.is_due = true)? {
+            self.checkpoint(&mut end, self.journal.next_number(), |_| Ok(()))?;
+        }
+        Ok(result)
+    }
+
+    /// Commits in memory.
+    fn change<T>(&self, change: impl FnOnce(&WriteTransaction) -> io::Result<T>) -> io::Result<T> {
         self.with_database(|database| {
             let mut writing = database.begin_write().map_err(io_error)?;
+            writing.set_durability(Durability::None).map_err(io_error)?;
             let result = change(&writing)?;
-
-            if commit == Commit::Lazy {
-                writing.set_durability(Durability::None).map_err(io_error)?;
-                self.has_unsynced.store(true, Ordering::Relaxed);
-                return writing.commit().map(|()| result).map_err(io_error);
-            }
-
-            let syncs = self.count_sync(&writing)?;
-            self.has_unsynced.store(false, Ordering::Relaxed);
-            writing.commit().map_err(io_error)?;
-            self.syncs.fetch_max(syncs, Ordering::Release);
-            Ok(result)
+            writing.commit().map(|()| result).map_err(io_error)
         })
     }
 
-    fn count_sync(&self, writing: &WriteTransaction) -> io::Result<u64> {
-        let mut local = writing.open_table(LOCAL).map_err(io_error)?;
-        let stored: Option<Identity> = get(&local, IDENTITY_ROW)?;
-
+    fn checkpoint<T>(
+        &self,
+        end: &mut JournalEnd,
+        number: u64,
+        change: impl FnOnce(&WriteTransaction) -> io::Result<T>,
+    ) -> io::Result<T> {
         let identity = Identity {
             format: FORMAT,
             id: self.id,
             birth: self.birth,
-            syncs: stored.map_or(0, |stored| stored.syncs) + 1,
+            syncs: number,
+            doubt: self.doubt(),
         };
-        put(&mut local, IDENTITY_ROW, &identity)?;
-        Ok(identity.syncs)
+        let result = self.with_database(|database| {
+            let writing = database.begin_write().map_err(io_error)?;
+            let result = change(&writing)?;
+            put(
+                &mut writing.open_table(LOCAL).map_err(io_error)?,
+                IDENTITY_ROW,
+                &identity,
+            )?;
+            writing.commit().map(|()| result).map_err(io_error)
+        })?;
+
+        self.journal.restart(end, self.id, number);
+        Ok(result)
     }
 
     fn with_database<T>(&self, job: impl FnOnce(&Database) -> io::Result<T>) -> io::Result<T> {
@@ -256,6 +307,10 @@ pub(crate) fn is_damage(error: &io::Error) -> bool {
 
 pub(crate) fn damaged(cause: impl fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, cause.to_string())
+}
+
+fn newer_release() -> io::Error {
+    io::Error::other("a newer release wrote it; upgrade this node")
 }
 
 fn closed() -> io::Error {
@@ -308,8 +363,7 @@ fn unseal<'a>(row: &[u8], sealed: &'a [u8]) -> io::Result<&'a [u8]> {
 
 fn decode<T: DeserializeOwned>(row: &[u8], sealed: &[u8]) -> io::Result<T> {
     // The checksum holds, so the row is as it was written.
-    cbor4ii::serde::from_slice(unseal(row, sealed)?)
-        .map_err(|_| io::Error::other("a newer release wrote it; upgrade this node"))
+    cbor4ii::serde::from_slice(unseal(row, sealed)?).map_err(|_| newer_release())
 }
 
 fn get<T: DeserializeOwned>(

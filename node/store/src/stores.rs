@@ -23,7 +23,7 @@ use crate::{
     host::RunningCopy,
     keeper::{CopyState, Keeper},
     spares::{SpareSearch, Spares},
-    storage::ReadView,
+    storage::{Disk, Scan},
     wire::{self, Age, Answer, Ask, Reply, Request, StoreCall, unavailable},
 };
 
@@ -137,6 +137,12 @@ impl Stores {
         self.state_of(store).ok()?.borrow().problem()
     }
 
+    /// Whether this node's copy has the data and votes.
+    pub fn is_whole(&self, store: StoreId) -> bool {
+        self.state_of(store)
+            .is_ok_and(|state| state.borrow().is_whole())
+    }
+
     /// Makes calls for a local program, whose right the node has checked.
     pub fn caller(&self, app: Arc<StoreApp>, permit: Option<Permit>) -> Caller<'_> {
         Caller::new(self, app, permit)
@@ -184,9 +190,10 @@ impl Stores {
                     .await
             }
             StoreCall::Export { age, cursor: None } => {
-                let view = self.view_for_export(store, age).await?;
+                let disk = self.disk_for_export(store, age).await?;
+                let scan = disk.run(Scan::open).await.map_err(unavailable)?;
                 self.exports
-                    .begin(&*self.env, store.overlay, origin, view)
+                    .begin(&*self.env, store.overlay, origin, Arc::new(scan))
                     .await
             }
         }
@@ -201,7 +208,8 @@ impl Stores {
 
         match ask {
             Ask::Raft(header, ask) => member()?.on_raft(peer, header, ask).await,
-            Ask::Hello => Ok(member()?.hello()),
+            Ask::Hello => member()?.hello(),
+            Ask::Standing => member()?.standing().await.map(Answer::Standing),
             Ask::ReadIndex => member()?.read_index().await.map(Answer::Index),
             Ask::Survey => Ok(Answer::Survey(Box::new(member()?.survey().await))),
             Ask::Propose(write) => {
@@ -248,7 +256,7 @@ impl Stores {
         Ok(())
     }
 
-    async fn view_for_export(&self, store: StoreId, age: Age) -> Result<Arc<ReadView>, Fault> {
+    async fn disk_for_export(&self, store: StoreId, age: Age) -> Result<Arc<Disk>, Fault> {
         let host = self.host(store);
         let has_data = host.as_ref().is_ok_and(|host| host.has_data());
         if age == Age::Local && !has_data && !self.is_starting(store) {
@@ -261,13 +269,12 @@ impl Stores {
                 is_host: app.is_some_and(|app| app.table.has_host(self.env.me())),
                 running,
             };
-            return self.spares.view(&self.env, search).await;
+            return self.spares.disk(&self.env, search).await;
         }
 
         let host = host?;
         host.await_fresh(age, 0).await?;
-        let view = host.disk().run(ReadView::open).await;
-        view.map(Arc::new).map_err(unavailable)
+        Ok(Arc::clone(host.disk()))
     }
 
     fn is_starting(&self, store: StoreId) -> bool {

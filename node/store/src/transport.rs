@@ -1,10 +1,7 @@
 //! Requests to other nodes, and Raft's messages among them.
 
 use std::{
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
 
@@ -33,7 +30,8 @@ use crate::{
     environment::{Environment, LinkError, StoreLane, lock},
     peers::{Peers, is_outdated},
     raft::{CopyId, MemberNode, Types, Vote},
-    storage::{Disk, ReadView, SnapshotRows},
+    storage::{Disk, Scan, SnapshotRows},
+    trust::{Doubt, Trust},
     wire::{self, Answer, Ask, Header, RaftAnswer, RaftAsk, Reply, Stamp, unavailable, unknown},
 };
 
@@ -46,11 +44,10 @@ pub(crate) struct Transport {
     pub(crate) store: StoreId,
     pub(crate) disk: Arc<Disk>,
     pub(crate) peers: Mutex<Peers>,
-    /// Whether a copy that loses its file can join again. One of two leaves no majority behind,
-    /// and needs no check either, because the other one has every entry.
-    pub(crate) can_rejoin: AtomicBool,
+    trust: Mutex<Trust>,
     opened_with: Stamp,
-    is_outdated: AtomicBool,
+    /// A higher stamp that a member has seen of this copy's earlier file.
+    outdated_by: OnceLock<Stamp>,
 }
 
 /// openraft's factory of [`MemberLink`].
@@ -96,12 +93,12 @@ impl Transport {
         let [low, high, ..] = env.random().to_le_bytes();
         Self {
             opened_with: Stamp(disk.syncs(), u16::from_le_bytes([low, high])),
+            trust: Mutex::new(Trust::of(disk.doubt())),
             env,
             store,
             disk,
             peers: Mutex::default(),
-            can_rejoin: true.into(),
-            is_outdated: false.into(),
+            outdated_by: OnceLock::new(),
         }
     }
 
@@ -118,9 +115,35 @@ impl Transport {
         Stamp(self.disk.syncs(), self.opened_with.1)
     }
 
-    /// Whether a member has shown that this file is older than an earlier one of this copy.
-    pub(crate) fn is_outdated(&self) -> bool {
-        self.is_outdated.load(Ordering::Relaxed)
+    pub(crate) fn outdated_by(&self) -> Option<Stamp> {
+        self.outdated_by.get().copied()
+    }
+
+    pub(crate) fn trust(&self) -> Trust {
+        *lock(&self.trust)
+    }
+
+    /// Has no effect if a new doubt has come in between.
+    pub(crate) fn change_trust(&self, from: Trust, to: Trust) {
+        let mut trust = lock(&self.trust);
+        if *trust == from && self.outdated_by().is_none() {
+            *trust = to;
+        }
+    }
+
+    pub(crate) fn mark_diverged(&self) {
+        *lock(&self.trust) = Trust::Doubted(Doubt::Diverged);
+    }
+
+    /// Errors: the reply of a copy that takes no part in Raft.
+    pub(crate) fn require_voice(&self) -> Result<(), Box<Reply>> {
+        match self.trust() {
+            Trust::Full | Trust::Behind(_) => Ok(()),
+            Trust::Doubted(Doubt::Diverged) => Err(Box::new(Ok(Answer::Diverged))),
+            trust @ Trust::Doubted(Doubt::Restored) => Err(Box::new(Err(unavailable(
+                trust.problem().unwrap_or_default(),
+            )))),
+        }
     }
 
     /// Checks the header of a Raft message. Errors: the reply to send instead.
@@ -132,9 +155,7 @@ impl Transport {
         }
 
         self.check_own(seen);
-        if self.is_outdated() {
-            return Err(Box::new(Err(unavailable("its file is outdated"))));
-        }
+        self.require_voice()?;
         heard.map_err(|highest| Box::new(Ok(Answer::Outdated(highest))))
     }
 
@@ -145,19 +166,13 @@ impl Transport {
         copy: CopyId,
         stamp: Option<Stamp>,
     ) -> Result<(), Stamp> {
-        let heard = lock(&self.peers).hear(self.env.now(), node, copy, stamp);
-        if self.can_rejoin.load(Ordering::Relaxed) {
-            heard
-        } else {
-            Ok(())
-        }
+        lock(&self.peers).hear(self.env.now(), node, copy, stamp)
     }
 
     fn check_own(&self, seen: Option<Stamp>) {
-        if self.can_rejoin.load(Ordering::Relaxed)
-            && seen.is_some_and(|seen| is_outdated(self.opened_with, seen))
-        {
-            self.is_outdated.store(true, Ordering::Relaxed);
+        if let Some(seen) = seen.filter(|&seen| is_outdated(self.opened_with, seen)) {
+            self.change_trust(Trust::Full, Trust::Doubted(Doubt::Restored));
+            self.outdated_by.get_or_init(|| seen);
         }
     }
 }
@@ -193,6 +208,9 @@ impl MemberLink {
             node,
             ..
         } = self.clone();
+        if transport.trust() != Trust::Full {
+            return futures::future::err(misfit()).boxed();
+        }
         let seen = lock(&transport.peers).stamp(node, copy);
         let header = Header(transport.disk.id(), copy, transport.stamp(), seen);
         let reply = transport.request(node, lane, &Ask::Raft(header, ask));
@@ -208,6 +226,8 @@ impl MemberLink {
                 transport.hear(node, other, None).ok();
             } else if let Answer::Outdated(seen) = answer {
                 transport.check_own(Some(seen));
+            } else if matches!(answer, Answer::Diverged) {
+                transport.mark_diverged();
             }
             Err(misfit())
         })
@@ -267,28 +287,26 @@ impl MemberLink {
         ))
     }
 
-    /// Sends all pages of `view`. Returns the member's vote.
-    async fn send_pages(&self, vote: Vote, view: Arc<ReadView>) -> Rpc<Vote> {
+    /// Sends all pages of `scan`. Returns the member's vote.
+    async fn send_pages(&self, vote: Vote, scan: Arc<Scan>) -> Rpc<Vote> {
         let transfer = self.transport.env.random();
         let mut replies = FuturesOrdered::new();
-        let mut after: Option<Bytes> = None;
+        let mut after = Bytes::new();
         let mut their_vote = vote;
 
         for number in 0.. {
-            let source = Arc::clone(&view);
-            let page = view.disk.run(move |_| source.page(after.as_deref()));
-            let rows = page
-                .await
-                .map_err(|error| unreachable(unavailable(error)))?;
-            after = rows.last().map(|(row, _)| row.clone());
+            let source = Arc::clone(&scan);
+            let page = scan.disk.run(move |_| source.page(&after)).await;
+            let page = page.map_err(unavailable).flatten().map_err(unreachable)?;
+            let (rows, is_last) = (page.rows, page.next.is_none());
+            after = page.next.unwrap_or_default();
 
-            let is_last = after.is_none();
             let page = RaftAsk::Page {
                 vote: vote.into(),
                 transfer,
                 number,
                 rows,
-                summary: is_last.then(|| Box::new(view.summary.clone())),
+                summary: is_last.then(|| Box::new(scan.summary.clone())),
             };
             replies.push_back(self.send(StoreLane::Log, page));
 
@@ -349,14 +367,14 @@ impl RaftNetworkV2<Types> for MemberLink {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let SnapshotRows::View(view) = snapshot.snapshot else {
+        let SnapshotRows::Scan(scan) = snapshot.snapshot else {
             return Err(misfit().into());
         };
 
         tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),
-            vote = self.send_pages(vote, view) => Ok(SnapshotResponse::new(vote?)),
+            vote = self.send_pages(vote, scan) => Ok(SnapshotResponse::new(vote?)),
         }
     }
 

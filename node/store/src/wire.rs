@@ -21,6 +21,7 @@ use crate::{
     key::{EntryKey, check_size},
     raft::{CopyId, EntryForm, LogIdForm, VoteForm},
     storage::{Row, Summary},
+    trust::Standing,
 };
 
 #[cfg(test)]
@@ -55,6 +56,8 @@ pub(crate) enum Ask {
     #[serde(rename = "i")]
     ReadIndex,
     Survey,
+    /// From a copy in doubt.
+    Standing,
     /// From any node to a host.
     #[serde(rename = "c")]
     Call(Option<Permit>, StoreCall),
@@ -164,8 +167,12 @@ pub(crate) enum Answer {
     Stranger(CopyId),
     /// The sender has had this higher stamp before.
     Outdated(Stamp),
+    /// Two copies of the group differ, so all stop.
+    Diverged,
+    Standing(Standing),
+    /// The copy, its applied index, its digest there, and whether it leads.
     #[serde(rename = "h")]
-    Hello(CopyId, u64, bool),
+    Hello(CopyId, u64, u64, bool),
     #[serde(rename = "i")]
     Index(u64),
     #[serde(rename = "w")]

@@ -1,6 +1,6 @@
 //! The promises of a store, one fault at a time, and the drawn faults.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use opus_ipc::message::{
     Code,
@@ -156,7 +156,7 @@ fn lone_host_reads_until_the_staleness_and_writes_nothing() {
 }
 
 #[test]
-fn host_whose_disk_is_rolled_back_rejoins_as_a_new_copy() {
+fn host_whose_disk_is_rolled_back_is_caught_up() {
     run(1, 4, async |world| {
         world.create(&HOSTS, Some(0), QUOTA).await;
         let host = follower(&world).await;
@@ -172,6 +172,120 @@ fn host_whose_disk_is_rolled_back_rejoins_as_a_new_copy() {
 
         assert!(format!("{world:?}").contains("older than"), "{world:?}");
         assert_eq!(local_value(&world, host, "n").await.unwrap(), "5");
+    });
+}
+
+#[test]
+fn copied_hosts_wait_for_each_other_and_resume_from_the_newest() {
+    for hosts in [&HOSTS[..], &HOSTS[..2], &HOSTS[..1]] {
+        run(1, 4, async |world| {
+            world.create(hosts, Some(0), QUOTA).await;
+            let (&newest, others) = hosts.split_last().unwrap();
+            let backups: Vec<_> = others.iter().map(|&host| world.file(host)).collect();
+            for _ in 0..5 {
+                world.add(0, "n", 1).await.unwrap();
+            }
+            sleep(Duration::from_secs(2)).await;
+
+            world.copy_file(newest);
+            for (&host, backup) in others.iter().zip(backups) {
+                world.restore_file(host, backup);
+                world.start(host);
+            }
+            sleep(MINUTE).await;
+            assert!(world.add(0, "n", 1).await.is_err(), "{world:?}");
+
+            world.start(newest);
+            assert!(world.settle(MINUTE).await, "{world:?}");
+            assert_eq!(world.add(0, "n", 1).await, Ok(6));
+        });
+    }
+}
+
+/// Rolls a follower back to before five writes that only the leader has too, and cuts that off.
+async fn roll_back_beside_a_stale_host(world: &Arc<StoreWorld>, is_marked: bool) -> [u32; 2] {
+    world.create(&HOSTS, Some(0), QUOTA).await;
+    let (leader, rolled) = (world.leader().await.unwrap(), follower(world).await);
+    let stale = HOSTS.iter().sum::<u32>() - leader - rolled;
+    sleep(Duration::from_secs(1)).await;
+    let snapshot = world.file(rolled);
+    world.crash(stale);
+    for _ in 0..5 {
+        world.add(leader, "n", 1).await.unwrap();
+    }
+
+    world.isolate(leader);
+    if is_marked {
+        world.restore_file(rolled, snapshot);
+    } else {
+        world.replace_file(rolled, snapshot);
+    }
+    world.start(rolled);
+    world.start(stale);
+    sleep(Duration::from_secs(15)).await;
+    [leader, stale]
+}
+
+#[test]
+fn restored_host_elects_no_stale_one() {
+    run(1, 4, async |world| {
+        let [_, stale] = roll_back_beside_a_stale_host(&world, true).await;
+        assert!(world.add(stale, "n", 100).await.is_err());
+
+        world.heal();
+        assert!(world.settle(MINUTE).await, "{world:?}");
+        assert_eq!(world.add(stale, "n", 1).await, Ok(6));
+    });
+}
+
+#[test]
+fn copies_that_differ_all_stop_and_keep_their_data() {
+    run(1, 4, async |world| {
+        let [leader, stale] = roll_back_beside_a_stale_host(&world, false).await;
+        assert_eq!(world.add(stale, "n", 100).await, Ok(100));
+        world.heal();
+        sleep(MINUTE).await;
+
+        for host in HOSTS {
+            world.crash(host);
+            world.start(host);
+        }
+        sleep(Duration::from_secs(10)).await;
+        for host in HOSTS {
+            let fault = world.get(host, "n").await.unwrap_err();
+            assert_eq!(
+                fault.msg.matches("the copies differ").count(),
+                3,
+                "{fault:?}"
+            );
+        }
+        assert_eq!(local_value(&world, leader, "n").await.unwrap(), "5");
+        assert_eq!(local_value(&world, stale, "n").await.unwrap(), "100");
+    });
+}
+
+#[test]
+fn leader_outlasts_short_pauses_and_long_round_trips() {
+    run(1, 4, async |world| {
+        world.create(&HOSTS, Some(0), QUOTA).await;
+        let leader = world.leader().await.unwrap();
+        for phase in 0..7 {
+            sleep(Duration::from_millis(3_000 + 100 * phase)).await;
+            world.set_links(Duration::from_millis(650), 0);
+            sleep(Duration::from_millis(700)).await;
+            world.set_links(Duration::ZERO, 0);
+            sleep(Duration::from_millis(700)).await;
+            world.add(leader, "n", 1).await.unwrap();
+        }
+
+        world.set_links(Duration::from_millis(500), 0);
+        for host in HOSTS {
+            sleep(Duration::from_secs(10)).await;
+            world.add(host, "n", 1).await.unwrap();
+        }
+        world.set_links(Duration::ZERO, 0);
+        sleep(Duration::from_secs(2)).await;
+        assert_eq!(world.leader().await, Some(leader));
     });
 }
 

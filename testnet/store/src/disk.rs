@@ -11,9 +11,15 @@ use tokio_util::sync::CancellationToken;
 
 use crate::world::lock;
 
+/// The database and the journal of a copy.
+#[derive(Debug, Default)]
+pub(crate) struct CopyFiles {
+    pub(crate) birth: u64,
+    pub(crate) parts: [Arc<Mutex<MemoryFile>>; 2],
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MemoryFile {
-    pub(crate) birth: u64,
     /// What reads return.
     bytes: Vec<u8>,
     /// The writes since the last sync, each with its offset and the bytes that it replaced.
@@ -35,7 +41,7 @@ pub(crate) struct OpenFile {
     pub(crate) supply: Arc<Supply>,
 }
 
-impl MemoryFile {
+impl CopyFiles {
     pub(crate) fn new(birth: u64) -> Self {
         Self {
             birth,
@@ -43,6 +49,17 @@ impl MemoryFile {
         }
     }
 
+    /// As a snapshot of the disk has them.
+    pub(crate) fn snapshot(&self) -> Self {
+        let copy = |part: &Arc<Mutex<MemoryFile>>| Arc::new(Mutex::new(lock(part).clone()));
+        Self {
+            birth: self.birth,
+            parts: self.parts.each_ref().map(copy),
+        }
+    }
+}
+
+impl MemoryFile {
     /// Undoes all unsynced writes, or a random half of them.
     pub(crate) fn lose_power(&mut self, rng: &mut impl Rng) {
         let loses_all = rng.random_bool(0.5);

@@ -1,4 +1,5 @@
-//! Clients at all nodes under drawn faults: power cuts, partitions, lost and full disks, and moves.
+//! Clients at all nodes under drawn faults: power cuts, partitions, moves, and disks that are lost,
+//! full, copied or restored.
 
 use std::time::Duration;
 
@@ -144,18 +145,12 @@ async fn inject_faults(world: &std::sync::Arc<StoreWorld>, end: Duration) {
         let backup = world.file(host);
         sleep(Duration::from_millis(world.draw(0..2_000))).await;
 
-        let kind = world.draw(0..10);
+        let kind = world.draw(0..13);
         world.note(format!("fault {kind} at {host} of {hosts:?}"));
         match kind {
             // A store survives the loss of a disk only while all others are intact.
             0 if world.settle(Duration::ZERO).await => world.replace_file(host, None),
-            1 if world.settle(Duration::ZERO).await => {
-                let mut backup = backup;
-                if let Some(file) = &mut backup {
-                    file.birth += 1;
-                }
-                world.replace_file(host, backup);
-            }
+            1 if world.settle(Duration::ZERO).await => world.restore_file(host, backup),
             2 => world.move_to(&draw_hosts(world)),
             3 => hosts.iter().for_each(|&host| world.crash(host)),
             4 => *lock(&world.supply(host).is_full) = true,
@@ -164,6 +159,17 @@ async fn inject_faults(world: &std::sync::Arc<StoreWorld>, end: Duration) {
                 for _ in 0..NODES {
                     world.cut(draw_node(world), draw_node(world));
                 }
+            }
+            10 => hosts.iter().for_each(|&host| world.copy_file(host)),
+            11 => world.copy_file(host),
+            // The only other copy of the latest writes may be cut off.
+            12 if backup.is_some() && world.settle(Duration::ZERO).await => {
+                world.isolate(hosts[draw_index(world, hosts.len())]);
+                sleep(Duration::from_millis(world.draw(0..2_000))).await;
+                world.restore_file(host, backup);
+                world.heal();
+                world.isolate(hosts[draw_index(world, hosts.len())]);
+                world.start(host);
             }
             _ => {
                 // The power fails in the middle of a commit.

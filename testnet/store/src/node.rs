@@ -13,7 +13,7 @@ use opus_store::{Environment, LinkError, StoreFile, StoreId, StoreLane};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    disk::{MemoryFile, OpenFile, Supply},
+    disk::{CopyFiles, OpenFile, Supply},
     world::{Files, StoreWorld, lock},
 };
 
@@ -26,14 +26,16 @@ pub(crate) struct NodeRun {
 }
 
 impl NodeRun {
-    fn open(&self, file: &Arc<Mutex<MemoryFile>>) -> StoreFile {
+    fn open(&self, files: &CopyFiles) -> StoreFile {
+        let [backend, journal] = files.parts.clone().map(|file| {
+            let supply = Arc::clone(&self.supply);
+            Box::new(OpenFile { file, supply })
+        });
         StoreFile {
-            birth: Some(lock(file).birth),
+            backend,
+            journal,
+            birth: Some(files.birth),
             is_moved: false,
-            backend: Box::new(OpenFile {
-                file: Arc::clone(file),
-                supply: Arc::clone(&self.supply),
-            }),
         }
     }
 
@@ -106,7 +108,7 @@ impl Environment for NodeRun {
 
     fn open_file(&self, store: StoreId) -> io::Result<StoreFile> {
         self.powered_world()?;
-        let new = || Arc::new(Mutex::new(MemoryFile::new(self.random())));
+        let new = || CopyFiles::new(self.random());
         Ok(self.open(lock(&self.files).copies.entry(store).or_insert_with(new)))
     }
 

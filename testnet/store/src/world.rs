@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep};
 
 use self::links::LinkState;
 use crate::{
-    disk::{MemoryFile, Supply},
+    disk::{CopyFiles, Supply},
     node::NodeRun,
 };
 
@@ -53,8 +53,8 @@ struct LabNode {
 
 #[derive(Default)]
 pub(crate) struct Files {
-    pub(crate) copies: BTreeMap<StoreId, Arc<Mutex<MemoryFile>>>,
-    pub(crate) spares: Vec<(StoreId, Arc<Mutex<MemoryFile>>)>,
+    pub(crate) copies: BTreeMap<StoreId, CopyFiles>,
+    pub(crate) spares: Vec<(StoreId, CopyFiles)>,
 }
 
 /// Runs `test` on a paused clock, in a world of `nodes` running nodes.
@@ -119,7 +119,11 @@ impl StoreWorld {
         node.supply.is_off.cancel();
         node.stores = None;
 
-        for file in lock(&node.files).copies.values() {
+        for file in lock(&node.files)
+            .copies
+            .values()
+            .flat_map(|copy| &copy.parts)
+        {
             lock(file).lose_power(&mut *lock(&self.rng));
         }
     }
@@ -265,17 +269,33 @@ impl StoreWorld {
     }
 
     /// A copy of the node's file, if it has one.
-    pub(crate) fn file(&self, node: u32) -> Option<MemoryFile> {
+    pub(crate) fn file(&self, node: u32) -> Option<CopyFiles> {
         let files = Arc::clone(&self.node(node).files);
-        let file = lock(&files).copies.get(&self.app().id()).cloned()?;
-        Some(lock(&file).clone())
+        lock(&files)
+            .copies
+            .get(&self.app().id())
+            .map(CopyFiles::snapshot)
     }
 
     /// Crashes a node, and replaces or deletes its file.
-    pub(crate) fn replace_file(&self, node: u32, file: Option<MemoryFile>) {
+    pub(crate) fn replace_file(&self, node: u32, file: Option<CopyFiles>) {
         self.crash(node);
-        let file = file.map(|file| (self.app().id(), Arc::new(Mutex::new(file))));
+        let file = file.map(|file| (self.app().id(), file));
         lock(&self.node(node).files).copies = file.into_iter().collect();
+    }
+
+    /// Crashes a node, and gives it `backup` as a file with another time of creation.
+    pub(crate) fn restore_file(&self, node: u32, mut backup: Option<CopyFiles>) {
+        if let Some(files) = &mut backup {
+            files.birth = self.draw(0..u64::MAX);
+        }
+        self.replace_file(node, backup);
+    }
+
+    /// Crashes a node, and copies its file to another disk.
+    pub(crate) fn copy_file(&self, node: u32) {
+        self.crash(node);
+        self.restore_file(node, self.file(node));
     }
 
     /// Counts the copies on a node's disk.

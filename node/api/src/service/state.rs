@@ -142,7 +142,7 @@ impl<'a> CallingProgram<'a> {
 
         // The owner's own node needs no `--hosting`.
         if !own.is_empty()
-            && let Err(cause) = node.env.check_room(overlay, table.bytes_max)
+            && let Err(cause) = node.env.promise_room(overlay, table.bytes_max)
         {
             refusals.push((me, Fault::new(Code::Quota, cause)));
         }

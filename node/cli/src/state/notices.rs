@@ -1,12 +1,17 @@
 //! What other commands say about their effect on a store.
 
-use std::{fs, path::Path};
+use std::{collections::BTreeSet, fs, path::Path};
 
 use opus_apps::Spec;
+use opus_core::NodeId;
 use opus_daemon::backup::STORES_DIR;
-use opus_ipc::client::Client;
+use opus_ipc::{client::Client, message::AppList};
 
-use crate::{connect::spec_of, exit::Failure, output::warn};
+use crate::{
+    connect::{spec_in, spec_of, view_of},
+    exit::Failure,
+    output::warn,
+};
 
 /// Whether the node in `data_dir` has a copy of any store.
 pub(crate) fn has_stores(data_dir: &Path) -> bool {
@@ -37,6 +42,34 @@ pub(crate) async fn check_ban(
         return Err(failure.unchanged().help(help));
     }
     Ok(())
+}
+
+/// The stores that lose a host among the nodes `going`, and then lack a majority.
+pub(crate) async fn stranded_stores(
+    client: &Client,
+    gone: &BTreeSet<NodeId>,
+    going: &BTreeSet<NodeId>,
+) -> Result<Vec<String>, Failure> {
+    let (mut list, mut stranded) = (AppList::default(), Vec::new());
+    loop {
+        let mut page = client.call(&list).await?;
+        for line in page.iter().filter(|line| line.state != "retired") {
+            let spec = spec_in(&view_of(client, &line.app).await?);
+            let Some(table) = spec.ok().and_then(|spec| spec.state) else {
+                continue;
+            };
+            let present = || table.hosts.iter().filter(|host| !gone.contains(&host.0));
+            let staying = present().filter(|host| !going.contains(&host.0)).count();
+            if staying < present().count() && 2 * staying <= table.hosts.len() {
+                stranded.push(line.app.clone());
+            }
+        }
+
+        list.after = page.pop().map(|line| line.app);
+        if list.after.is_none() {
+            return Ok(stranded);
+        }
+    }
 }
 
 /// Warns of each host of the store that `spec` revokes.

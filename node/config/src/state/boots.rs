@@ -106,6 +106,20 @@ pub fn next_boot(dir: &StateDir, fresh: bool, unix_s: u64) -> Result<Boots, Stat
     })
 }
 
+/// Makes the stores doubt their files. After the snapshot of a whole disk, these look unchanged.
+///
+/// Errors: [`StateError`] if that cannot be stored.
+pub fn doubt_stores(dir: &StateDir, count: u32) -> Result<(), StateError> {
+    let stores = dir.path().join(super::STORES_DIR);
+    if !stores.exists() {
+        return Ok(());
+    }
+
+    let path = stores.join(super::STORES_LINEAGE);
+    let written = opus_keys::replace_file(&path, &count.to_le_bytes(), 0o600);
+    written.map_err(super::failed("write", &path))
+}
+
 impl Stamp {
     fn load(dir: &StateDir) -> Option<Self> {
         let Ok(Loaded::Good(payload)) = dir.load(&STAMP) else {

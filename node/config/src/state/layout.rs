@@ -18,3 +18,5 @@ pub const STORES_DIR: &str = "stores";
 pub const STORE_EXTENSION: &str = "redb";
 /// Extension of the mark beside such a file that has moved to another directory.
 pub const STORE_MOVED_EXTENSION: &str = "moved";
+/// The file in the directory of stores that changes whenever the node finds itself restored.
+pub const STORES_LINEAGE: &str = "lineage";

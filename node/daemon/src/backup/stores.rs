@@ -38,7 +38,7 @@ pub fn copy_stores(old: &Path, new: &Path) -> Result<Option<PathBuf>, BackupErro
         } else {
             copy_with_holes(entry.path(), &copy).map_err(failed("copy", entry.path()))?;
         }
-        // The node would otherwise take the copy for a backup, and give it up.
+        // The node would otherwise take the copy for a backup, and wait for the other hosts.
         if copy.extension().is_some_and(|own| own == STORE_EXTENSION) {
             let mark = copy.with_extension(STORE_MOVED_EXTENSION);
             fs::write(mark, []).map_err(failed("write to", new))?;

@@ -34,7 +34,8 @@ class Store {
    * @param {ReadOptions} [options]
    * @returns {Promise<(Entry | undefined)[]>}
    */
-  async getMany(keys, { local } = {}) {
+  async getMany(keys, options) {
+    const { local } = known(options, ["local"]);
     if (typeof keys === "string") throw new TypeError("getMany takes several keys, and get one");
     const params = { keys: limited([...keys], "keys"), local };
 
@@ -47,7 +48,8 @@ class Store {
    * @param {string} [prefix]
    * @param {ReadOptions & { after?: string }} [options]
    */
-  async list(prefix, { after, local } = {}) {
+  async list(prefix, options) {
+    const { after, local } = known(options, ["after", "local"]);
     /** @type {string[]} */
     const keys = [];
     for (;;) {
@@ -63,8 +65,8 @@ class Store {
    * @param {{ ifRev?: Record<string, number> | Map<string, number> }} [options]
    * @returns {Promise<Committed>}
    */
-  async commit(changes, { ifRev = {} } = {}) {
-    const conditions = ifRev instanceof Map ? [...ifRev] : Object.entries(ifRev);
+  async commit(changes, options) {
+    const conditions = toConditions(known(options, ["ifRev"]).ifRev);
     return this.#request("state.commit", {
       if: limited(conditions, "conditions"),
       ops: limited(Array.from(changes, toOp), "operations"),
@@ -106,7 +108,8 @@ class Store {
    * @param {Change} change
    * @param {Condition} [options]
    */
-  #change(change, { ifRev } = {}) {
+  #change(change, options) {
+    const { ifRev } = known(options, ["ifRev"]);
     return this.commit([change], { ifRev: ifRev === undefined ? {} : { [change[1]]: ifRev } });
   }
 
@@ -119,8 +122,40 @@ class Store {
   }
 }
 
+/**
+ * Returns `options`. A misspelt one would be dropped, and a condition with it.
+ * @template {object} T
+ * @param {T | undefined} options
+ * @param {string[]} names
+ * @returns {Partial<T>}
+ */
+function known(options, names) {
+  if (options === undefined) return {};
+  if (!isRecord(options) || Object.keys(options).some((name) => !names.includes(name))) {
+    throw new TypeError(`the options are an object with ${names.join(" or ")}, and nothing else`);
+  }
+  return options;
+}
+
+/** @param {unknown} value */
+function isRecord(value) {
+  return Object.prototype.toString.call(value) === "[object Object]";
+}
+
+/** @param {Record<string, number> | Map<string, number>} [ifRev] */
+function toConditions(ifRev = {}) {
+  const conditions = ifRev instanceof Map ? [...ifRev] : isRecord(ifRev) && Object.entries(ifRev);
+  const isRev = (/** @type {number | bigint} */ rev) =>
+    rev >= 0 && (typeof rev === "bigint" ? rev < 2n ** 64n : Number.isSafeInteger(rev));
+  if (!conditions || !conditions.every(([key, rev]) => typeof key === "string" && isRev(rev))) {
+    throw new TypeError("ifRev is a revision, and in commit an object of keys and revisions");
+  }
+  return conditions;
+}
+
 /** @param {Change} change */
 function toOp(change) {
+  if (typeof change[1] !== "string") throw new TypeError("a key is text");
   if (change[0] === "set" && change.length === 3) {
     return { op: "set", key: change[1], value: toBytes(change[2]) };
   }
@@ -170,4 +205,4 @@ function refusal(code, msg, help) {
   return new Refused({ code, msg, help, retry_ms: undefined });
 }
 
-module.exports = { Store };
+module.exports = { Store, known };

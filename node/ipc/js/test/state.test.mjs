@@ -58,6 +58,18 @@ check("a failed condition applies no change", async (store) => {
   assert.deepEqual((await store.commit(changes, { ifRev: { lock: rev } })).sums, [2, 5]);
 });
 
+check("a condition in another form is refused, for that call alone", async (store) => {
+  await store.set("lock", "mine");
+  const change = [["set", "lock", "yours"]];
+  for (const options of [{ ifRev: 0 }, { ifRev: null }, { ifRev: { lock: -1 } }, { if_rev: {} }]) {
+    await assert.rejects(store.commit(change, options), TypeError);
+  }
+  for (const options of [0, { if_rev: 0 }, { ifRev: "0" }, { ifRev: { lock: 0 } }]) {
+    await assert.rejects(store.set("lock", "yours", options), TypeError);
+  }
+  assert.equal((await store.get("lock")).value.toString(), "mine");
+});
+
 check("list joins pages", async (store) => {
   const keys = range(1100).map((number) => `k${String(number).padStart(4, "0")}`);
   for (const page of range(11)) {

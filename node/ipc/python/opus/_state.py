@@ -76,7 +76,7 @@ class Store:
         `Refused` with the code `exists`.
         """
         params = {
-            "if": _limited(list((if_rev or {}).items()), "conditions"),
+            "if": _limited(_conditions({} if if_rev is None else if_rev), "conditions"),
             "ops": _limited([_op(change) for change in changes], "operations"),
         }
         result = await self._request("state.commit", params)
@@ -116,6 +116,15 @@ class Store:
             keys += page["keys"]
             if not (page["keys"] and page.get("more")):
                 return keys
+
+
+def _conditions(if_rev: Mapping[str, int]) -> list[tuple[str, int]]:
+    if not isinstance(if_rev, Mapping) or not all(
+        isinstance(key, str) and isinstance(rev, int) and 0 <= rev < 1 << 64
+        for key, rev in if_rev.items()
+    ):
+        raise TypeError("if_rev is a revision, and in commit a mapping of keys to revisions")
+    return [(key, int(rev)) for key, rev in if_rev.items()]
 
 
 def _op(change: Change) -> dict[str, Any]:

@@ -60,6 +60,13 @@ class Stores(Case):
         self.assertEqual(self.store.list(), ["empty", "n"])
         self.assertEqual([host["role"] for host in self.store.show()["hosts"]], ["leader"])
 
+    def test_condition_in_another_form_is_refused(self) -> None:
+        rev = self.store.set("lock", "mine")
+        for if_rev in (0, [], {"lock": -1}, {"lock": None}):
+            with self.assertRaises(TypeError):
+                self.store.commit([("set", "lock", "yours")], if_rev=if_rev)
+        self.assertEqual(self.store.get("lock"), opus.Entry(b"mine", rev))
+
     def test_failed_condition_applies_no_change(self) -> None:
         rev = self.store.set("lock", "mine", if_rev=0)
         changes: list[opus.Change] = [("add", "n", 2), ("delete", "lock"), ("add", "n", 3)]

@@ -3,9 +3,11 @@
 //! | name | content |
 //! |---|---|
 //! | `OVERLAY-GROUP.redb` | a copy |
-//! | `OVERLAY-GROUP.old` | a damaged or outdated one |
+//! | `OVERLAY-GROUP.old` | a damaged one |
+//! | `OVERLAY-GROUP.redb-journal`, `.old-journal` | the latest changes of each |
 //! | `OVERLAY-GROUP.moved` | nothing; the copy has moved here, and so is no backup |
 //! | `OVERLAY.spec` | the last spec with its table, which a later spec may have dropped |
+//! | `lineage` | the boot count at which the node last found itself restored |
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,12 +19,14 @@ use std::{
 };
 
 use opus_config::{
-    state::{self, STORE_EXTENSION, STORE_MOVED_EXTENSION, STORES_DIR, StateDir},
+    state::{self, STORE_EXTENSION, STORE_MOVED_EXTENSION, STORES_DIR, STORES_LINEAGE, StateDir},
     wall_clock,
 };
 use opus_core::OverlayId;
 use opus_store::{StoreApp, StoreFile, StoreId};
 use opus_transport::task::lock;
+
+use crate::sys;
 
 /// Time for which the file of a retired, replaced or moved store stays.
 const KEEP_TIME: Duration = Duration::from_secs(7 * 86_400);
@@ -30,6 +34,8 @@ const KEEP_TIME: Duration = Duration::from_secs(7 * 86_400);
 const RESERVE_FACTOR: u64 = 3;
 /// What a file may take beyond its reservation, even at the disk limit.
 const SLACK_BYTES: u64 = 16 << 20;
+/// Time for which a consent holds its room, until the copy has a file.
+const PROMISE_TIME: Duration = Duration::from_secs(60);
 const RECORD_BYTES_MAX: usize = 64 << 10;
 
 const SPARE_EXTENSION: &str = "old";
@@ -42,6 +48,9 @@ pub(super) struct StoreFiles {
     /// For each application with a file: the bytes that its current copy reserves, or else those of
     /// its largest file. A new copy may count on them, or a restore would need twice the room.
     reserved: Mutex<BTreeMap<OverlayId, u64>>,
+    /// The bytes that a consent has promised to an application, and until when. Bounded by the
+    /// limit. Locked while the room is counted.
+    promised: Mutex<BTreeMap<OverlayId, (u64, Duration)>>,
     /// The copies that are larger than their reservation.
     outgrown: Mutex<BTreeSet<StoreId>>,
     /// The size that a founded group may reach before a spec names it. Bounded by the files.
@@ -55,7 +64,7 @@ struct ListedFile {
     path: PathBuf,
     store: StoreId,
     is_spare: bool,
-    /// Its blocks. The length is up to twice as much.
+    /// Its blocks and those of its journal. The length is up to twice as much.
     bytes: u64,
     /// Since 1970. Closing a file changes it.
     modified: Duration,
@@ -70,6 +79,7 @@ impl StoreFiles {
             dir,
             state,
             reserved: Mutex::default(),
+            promised: Mutex::default(),
             outgrown: Mutex::default(),
             founded: Mutex::default(),
             saved: Mutex::default(),
@@ -106,14 +116,33 @@ impl StoreFiles {
         self.path(store, STORE_EXTENSION).exists()
     }
 
-    /// Errors: the bytes that `limits.disk` lacks for a store with this quota.
-    pub(super) fn check_room(&self, overlay: OverlayId, bytes_max: u64) -> Result<(), u64> {
-        let reserved = lock(&self.reserved).get(&overlay).copied().unwrap_or(0);
-        let needed = bytes_max
-            .saturating_mul(RESERVE_FACTOR)
-            .saturating_sub(reserved);
+    /// Holds the room for a store with this quota. Errors: the bytes that `limits.disk` lacks.
+    pub(super) fn promise_room(&self, overlay: OverlayId, bytes_max: u64) -> Result<(), u64> {
+        let (mut promised, now) = (lock(&self.promised), sys::time_with_sleep());
+        promised.retain(|_, (_, until)| now < *until);
+        self.check_room(&promised, overlay, bytes_max)?;
 
-        match needed.saturating_sub(self.state.room_for_stores()) {
+        let bytes = bytes_max.saturating_mul(RESERVE_FACTOR);
+        promised.insert(overlay, (bytes, now + PROMISE_TIME));
+        Ok(())
+    }
+
+    fn check_room(
+        &self,
+        promised: &BTreeMap<OverlayId, (u64, Duration)>,
+        overlay: OverlayId,
+        bytes_max: u64,
+    ) -> Result<(), u64> {
+        let reserved = lock(&self.reserved);
+        let lacking = |overlay, bytes: u64| {
+            bytes.saturating_sub(reserved.get(&overlay).copied().unwrap_or(0))
+        };
+        let needed = lacking(overlay, bytes_max.saturating_mul(RESERVE_FACTOR));
+        let others = promised.iter().filter(|&(&other, _)| other != overlay);
+        let others = others.map(|(&other, &(bytes, _))| lacking(other, bytes));
+
+        let room = others.fold(self.state.room_for_stores(), u64::saturating_sub);
+        match needed.saturating_sub(room) {
             0 => Ok(()),
             missing => Err(missing),
         }
@@ -121,7 +150,10 @@ impl StoreFiles {
 
     /// A founder that is no host needs no room, unless a restore fills its file.
     pub(super) fn admit_founded(&self, store: StoreId, bytes_max: u64) {
-        if self.check_room(store.overlay, bytes_max).is_ok() {
+        if self
+            .check_room(&lock(&self.promised), store.overlay, bytes_max)
+            .is_ok()
+        {
             lock(&self.founded).insert(store, bytes_max.saturating_mul(RESERVE_FACTOR));
         }
     }
@@ -133,31 +165,39 @@ impl StoreFiles {
 
     pub(super) fn open(&self, store: StoreId) -> io::Result<StoreFile> {
         state::create_dir(&self.dir)?;
-        let mut options = opus_keys::sys::private_file();
-        let file = options
-            .read(true)
-            .truncate(false)
-            .open(self.path(store, STORE_EXTENSION))?;
-
+        let mut file = open_files(&self.path(store, STORE_EXTENSION))?;
+        file.birth = self.birth_in_lineage(file.birth);
         let is_moved = fs::remove_file(self.path(store, STORE_MOVED_EXTENSION)).is_ok();
 
         // A vote is only as durable as the name of its file.
         state::sync_dir(&self.dir)?;
         state::sync_dir(self.state.path())?;
         lock(&self.reserved).entry(store.overlay).or_default();
-        StoreFile::of(file).map(|file| StoreFile { is_moved, ..file })
+        Ok(StoreFile { is_moved, ..file })
+    }
+
+    fn birth_in_lineage(&self, birth: Option<u64>) -> Option<u64> {
+        let lineage = opus_text::file::read(&self.dir.join(STORES_LINEAGE), size_of::<u32>());
+        let count = lineage
+            .ok()
+            .and_then(|bytes| Some(u32::from_le_bytes(*bytes.first_chunk()?)));
+        count
+            .map(|count| birth.unwrap_or(0) ^ u64::from(count))
+            .or(birth)
     }
 
     pub(super) fn set_aside(&self, store: StoreId) -> io::Result<()> {
         let spare = self.path(store, SPARE_EXTENSION);
-        fs::rename(self.path(store, STORE_EXTENSION), &spare)?;
+        let path = self.path(store, STORE_EXTENSION);
+        fs::rename(&path, &spare)?;
+        fs::rename(journal_of(&path), journal_of(&spare))?;
 
         let now = SystemTime::UNIX_EPOCH + wall_clock::since_1970();
         File::options().write(true).open(spare)?.set_modified(now)
     }
 
     pub(super) fn delete(&self, store: StoreId) -> io::Result<()> {
-        fs::remove_file(self.path(store, STORE_EXTENSION))
+        remove_files(&self.path(store, STORE_EXTENSION))
     }
 
     /// All files of an application, the last used first.
@@ -166,8 +206,10 @@ impl StoreFiles {
         files.retain(|file| file.store.overlay == overlay);
         files.sort_by_key(|file| std::cmp::Reverse(file.modified));
 
-        let open = |file: &ListedFile| {
-            StoreFile::of(File::options().read(true).write(true).open(&file.path)?)
+        let open = |file: &ListedFile| -> io::Result<_> {
+            let opened = open_files(&file.path)?;
+            let birth = self.birth_in_lineage(opened.birth);
+            Ok(StoreFile { birth, ..opened })
         };
         files
             .iter()
@@ -176,12 +218,12 @@ impl StoreFiles {
     }
 
     /// Deletes banned and expired files, reserves space, and records `apps`. Returns the warnings.
+    /// `running` tells for each copy whether it has the data.
     pub(super) fn sweep(
         &self,
         apps: &BTreeMap<OverlayId, Arc<StoreApp>>,
-        running: &BTreeSet<StoreId>,
+        running: &BTreeMap<StoreId, bool>,
         banned: &BTreeSet<OverlayId>,
-        uptime: Duration,
     ) -> Vec<String> {
         let mut warnings = Vec::new();
         let mut reserved = BTreeMap::new();
@@ -192,10 +234,11 @@ impl StoreFiles {
         for file in self.list() {
             let overlay = file.store.overlay;
             let app = apps.get(&overlay);
-            let is_in_use = !file.is_spare && running.contains(&file.store);
-            // Without its spec, a file may belong to a store that this node has yet to hear of.
+            let is_in_use = !file.is_spare && running.contains_key(&file.store);
+            // It may be the last copy if the store is unknown, or its successor has no data.
+            let is_needless = app.is_some() && running.get(&file.store) != Some(&false);
             let unused = wall_clock::since_1970().saturating_sub(file.modified);
-            let is_expired = unused > KEEP_TIME && (app.is_some() || uptime > KEEP_TIME);
+            let is_expired = unused > KEEP_TIME && is_needless;
 
             if !is_in_use && (is_expired || banned.contains(&overlay)) {
                 let cause = if is_expired {
@@ -203,7 +246,7 @@ impl StoreFiles {
                 } else {
                     "banned"
                 };
-                if fs::remove_file(&file.path).is_ok() {
+                if remove_files(&file.path).is_ok() {
                     let name = app.map_or_else(|| format!("{overlay:?}"), |app| app.name());
                     warnings.push(format!("deleted a copy of the store of {name}: {cause}"));
                     continue;
@@ -225,12 +268,15 @@ impl StoreFiles {
         }
 
         // A copy that is starting may have created its file since.
-        for store in running.iter().filter(|store| self.exists(**store)) {
+        for store in running.keys().filter(|store| self.exists(**store)) {
             reserved.entry(store.overlay).or_default();
         }
+        let mut promised = lock(&self.promised);
+        promised.retain(|overlay, (bytes, _)| reserved.get(overlay) < Some(bytes));
         *lock(&self.reserved) = reserved;
-        *lock(&self.outgrown) = outgrown;
         self.state.reserve_for_stores(unwritten_bytes);
+        drop(promised);
+        *lock(&self.outgrown) = outgrown;
 
         if let Err(error) = self.record(apps) {
             tracing::debug!(%error, "failed to record the spec of a store; the next sweep retries");
@@ -265,12 +311,13 @@ impl StoreFiles {
             let is_spare = has_extension(&path, SPARE_EXTENSION);
             let (overlay, group) = path.file_stem()?.to_str()?.split_once('-')?;
             let number = |text| u64::from_str_radix(text, 16).ok();
-            let metadata = path.metadata().ok()?;
+            let (metadata, journal) = (path.metadata().ok()?, journal_of(&path).metadata());
+            let parts = journal.iter().chain([&metadata]);
 
             let file = ListedFile {
                 store: StoreId::from((number(overlay)?, number(group)?)),
                 is_spare,
-                bytes: opus_keys::sys::allocated_bytes(&metadata),
+                bytes: parts.map(opus_keys::sys::allocated_bytes).sum(),
                 modified: metadata
                     .modified()
                     .ok()?
@@ -294,6 +341,24 @@ impl StoreFiles {
             store.overlay.0, store.group
         ))
     }
+}
+
+fn journal_of(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push("-journal");
+    name.into()
+}
+
+fn open_files(path: &Path) -> io::Result<StoreFile> {
+    let mut options = opus_keys::sys::private_file();
+    options.read(true).truncate(false);
+    StoreFile::of(options.open(path)?, options.open(journal_of(path))?)
+}
+
+fn remove_files(path: &Path) -> io::Result<()> {
+    // A file of format 1 has no journal.
+    drop(fs::remove_file(journal_of(path)));
+    fs::remove_file(path)
 }
 
 fn has_extension(path: &Path, extension: &str) -> bool {

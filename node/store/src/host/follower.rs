@@ -11,8 +11,10 @@ use opus_core::NodeId;
 
 use super::RunningCopy;
 use crate::{
+    environment::lock,
     raft::{Entry, Types, Vote},
     storage::{Row, SnapshotRows, Summary},
+    trust::Trust,
     wire::{Answer, Header, RaftAnswer, RaftAsk, Reply, unavailable},
 };
 
@@ -63,6 +65,9 @@ impl RunningCopy {
                 };
                 self.vote(rpc, is_trial).await
             }
+            RaftAsk::HandOver { .. } if self.transport.trust() != Trust::Full => {
+                Err(io::Error::other("it is catching up"))
+            }
             RaftAsk::HandOver { vote, to, last } => {
                 let rpc = TransferLeaderRequest::new(vote.into(), to, last.map(Into::into));
                 let handled = self.raft.handle_transfer_leader(rpc).await;
@@ -104,8 +109,19 @@ impl RunningCopy {
             return Err(io::Error::other("it has yet to apply the earlier entries"));
         }
 
-        let result = self.raft.append_entries(rpc).await;
-        Ok(match result.map_err(io::Error::other)? {
+        let ids = rpc.entries.iter().map(|entry| entry.log_id);
+        let ids: Vec<_> = rpc.prev_log_id.into_iter().chain(ids).collect();
+        self.compare(rpc.vote, ids.into_iter()).await?;
+
+        let result = self
+            .raft
+            .append_entries(rpc)
+            .await
+            .map_err(io::Error::other)?;
+        if !matches!(result, Err(AppendError::HigherVote(_))) {
+            *lock(&self.led_at) = self.env().now();
+        }
+        Ok(match result {
             Ok(matched) => RaftAnswer::Appended(matched.map(Into::into)),
             Err(AppendError::Conflict { log_id, .. }) => RaftAnswer::Conflict(log_id.into()),
             Err(AppendError::HigherVote(vote)) => RaftAnswer::Vote(vote.into()),
@@ -113,6 +129,9 @@ impl RunningCopy {
     }
 
     async fn vote(&self, rpc: VoteRequest<Types>, is_trial: bool) -> io::Result<RaftAnswer> {
+        if !self.transport.trust().may_support(rpc.last_log_id) {
+            return Err(io::Error::other("another host has later entries"));
+        }
         let ballot = if is_trial {
             self.raft.pre_vote(rpc).await
         } else {
@@ -120,6 +139,9 @@ impl RunningCopy {
         };
 
         let ballot = ballot.map_err(io::Error::other)?;
+        if ballot.vote_granted && !is_trial {
+            *lock(&self.led_at) = self.env().now();
+        }
         Ok(RaftAnswer::Ballot {
             vote: ballot.vote.into(),
             is_granted: ballot.vote_granted,

@@ -11,7 +11,7 @@ use super::{RunningCopy, no_data};
 use crate::{
     environment::{LinkError, StoreLane},
     raft::CopyId,
-    wire::{Answer, Ask, CopyRole, Survey, SurveyedMember, unavailable, unexpected},
+    wire::{Answer, Ask, CopyRole, Reply, Survey, SurveyedMember, unavailable, unexpected},
 };
 
 /// A member that takes longer is shown as down.
@@ -27,8 +27,18 @@ pub(super) struct Greeting {
 }
 
 impl RunningCopy {
-    pub(crate) fn hello(&self) -> Answer {
-        Answer::Hello(self.disk().id(), self.index(), self.is_leading())
+    pub(crate) fn hello(&self) -> Reply {
+        if let Err(reply) = self.transport.require_voice() {
+            return *reply;
+        }
+        let summary = self.summary.borrow().clone();
+        let (index, digest) = (summary.index(), summary.digest);
+        Ok(Answer::Hello(
+            self.disk().id(),
+            index,
+            digest,
+            self.is_leading(),
+        ))
     }
 
     /// The leader's survey, since it has links to all members; or else this copy's own.
@@ -103,14 +113,24 @@ impl RunningCopy {
 
     pub(super) async fn greet(&self, node: NodeId) -> Result<Greeting, Fault> {
         let answer = if node == self.env().me() {
-            self.hello()
+            self.hello()?
         } else {
             let reply = self.transport.request(node, StoreLane::Urgent, &Ask::Hello);
             let reply = timeout(HELLO_TIMEOUT, reply).await;
             reply.map_err(|_| unavailable(LinkError::Lost))??
         };
 
-        let Answer::Hello(copy, index, is_leading) = answer else {
+        let differs = if let Answer::Hello(_, index, digest, _) = answer {
+            self.machine.differs(index, digest)
+        } else {
+            matches!(answer, Answer::Diverged)
+        };
+        if differs {
+            self.transport.mark_diverged();
+            self.require_trust()?;
+        }
+
+        let Answer::Hello(copy, index, _, is_leading) = answer else {
             return Err(unexpected());
         };
         self.transport.hear(node, copy, None).ok();

@@ -1,6 +1,6 @@
-//! The standing tasks of a copy: rounds for reads, greetings, compaction, and following the spec.
+//! The standing tasks of a copy: rounds, greetings, elections, compaction, and following the spec.
 
-use std::{collections::BTreeSet, convert::Infallible, io, sync::atomic::Ordering, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, io, time::Duration};
 
 use futures::future::join_all;
 use openraft::{ChangeMembers, ServerState, async_runtime::watch::WatchReceiver as _};
@@ -13,17 +13,21 @@ use crate::{
     compaction::last_to_drop,
     environment::lock,
     members::{GroupMember, MemberChange, RaftGroup},
-    raft::MemberNode,
-    storage::damaged,
-    wire::unknown,
+    raft::{LEADER_SILENCE_MAX, MemberNode},
+    trust::{Doubt, Trust},
+    wire::{Stamp, unknown},
 };
 
 const TICK: Duration = Duration::from_millis(250);
 const ROUND_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Interval of a leader's greetings to hosts that it does not hear.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
-/// Interval of a follower's greetings. They keep its links open, so an election needs no dial.
+/// Interval of a follower's greetings. They compare the copies, and keep its links open, so that an
+/// election needs no dial.
 const GREETING_INTERVAL: Duration = Duration::from_secs(20);
+/// A candidate's wait for its ballots, and the longest draw that keeps two candidates apart.
+const ELECTION_TIME: Duration = Duration::from_secs(1);
+const ELECTION_DRAW_MS: u64 = 300;
 /// Entries that a member may lack when it begins to vote.
 const LAG_MAX: u64 = 128;
 
@@ -33,18 +37,12 @@ impl RunningCopy {
         tokio::select! {
             biased;
             failure = self.maintain() => failure,
+            Err(failure) = self.recover() => failure,
+            never = self.stand_for_elections() => match never {},
             never = self.serve_rounds() => match never {},
             never = self.greet_members() => match never {},
             never = self.follow_spec() => match never {},
         }
-    }
-
-    pub(super) fn update_can_rejoin(&self) {
-        let voters = self.raft.voter_ids().count();
-        let can_rejoin = self.app().is_some_and(|app| app.can_rejoin(voters));
-        self.transport
-            .can_rejoin
-            .store(can_rejoin, Ordering::Relaxed);
     }
 
     /// The group, if this copy leads it and no change is under way.
@@ -87,13 +85,12 @@ impl RunningCopy {
         let mut index = self.index();
         loop {
             sleep(TICK).await;
-            self.update_can_rejoin();
 
             let running = self.raft.metrics().borrow_watched().running_state.clone();
             if let Some(failure) = self.disk().failure() {
                 return failure;
-            } else if self.transport.is_outdated() {
-                return damaged("it is older than what this host has confirmed");
+            } else if let Err(cause) = self.store_doubt().await {
+                return cause;
             } else if let Err(refusal) = self.env().check_size(self.transport.store) {
                 return refusal;
             } else if let Err(fatal) = running.and(self.compact().await) {
@@ -105,6 +102,47 @@ impl RunningCopy {
                 && let Err(failure) = self.disk().flush().await
             {
                 return failure;
+            }
+        }
+    }
+
+    /// Errors: there is a new doubt, with which the copy must start again.
+    async fn store_doubt(&self) -> io::Result<()> {
+        let (trust, outdated_by) = (self.transport.trust(), self.transport.outdated_by());
+        let (doubt, cause) = match (trust, outdated_by) {
+            _ if self.disk().doubt() == Some(Doubt::Diverged) => return Ok(()),
+            (Trust::Doubted(Doubt::Diverged), _) => (Doubt::Diverged, trust.problem()),
+            (_, Some(_)) => (
+                Doubt::Restored,
+                Some("its file is older than what it has confirmed"),
+            ),
+            (_, None) => return Ok(()),
+        };
+
+        let seen = outdated_by.map_or(0, |Stamp(syncs, _)| syncs);
+        self.disk()
+            .run(move |disk| disk.set_doubt(Some(doubt), seen))
+            .await?;
+        Err(io::Error::new(
+            io::ErrorKind::Interrupted,
+            cause.unwrap_or_default(),
+        ))
+    }
+
+    #[expect(clippy::infinite_loop, reason = "its caller cancels it")]
+    async fn stand_for_elections(&self) -> Infallible {
+        let started_at = *lock(&self.led_at);
+        loop {
+            let led_at = *lock(&self.led_at);
+            let lease_left = (led_at + LEADER_SILENCE_MAX).saturating_sub(self.env().now());
+            let is_loyal = led_at > started_at && !lease_left.is_zero();
+            let draw = Duration::from_millis(self.env().random() % ELECTION_DRAW_MS);
+            sleep(draw + if is_loyal { lease_left } else { ELECTION_TIME }).await;
+
+            let may_lead = self.transport.trust() == Trust::Full && !self.raft.is_leader();
+            if may_lead && *lock(&self.led_at) == led_at {
+                // `maintain` notices a core that has failed.
+                self.raft.trigger().elect(true).await.ok();
             }
         }
     }
@@ -172,8 +210,6 @@ impl RunningCopy {
                 nodes.retain(|&node| peers.live_copy(now, node).is_none());
             } else if now >= all_due_at && self.is_voter() {
                 all_due_at = now + GREETING_INTERVAL;
-                let leader = self.leader().ok();
-                nodes.retain(|&node| Some(node) != leader);
             } else {
                 nodes.clear();
             }

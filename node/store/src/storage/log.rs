@@ -16,7 +16,7 @@ use openraft::{
 };
 use redb::{ReadableTable, ReadableTableMetadata, WriteTransaction};
 
-use super::{Commit, Disk, LOCAL, LOG, decode, get, io_error, put};
+use super::{Commit, Disk, JournalRecord, LOCAL, LOG, decode, get, io_error, put};
 use crate::raft::{Entry, EntryForm, LogId, LogIdForm, Types, Vote, VoteForm};
 
 /// Bytes of the entries in one message, unless the first is larger. 0.4 s at 5 Mbit/s.
@@ -169,26 +169,23 @@ impl RaftLogStorage<Types> for Log {
         saved.await
     }
 
-    /// Returns after the sync. Writes that arrive meanwhile form the next batch.
+    /// Returns before the sync, so that the followers write meanwhile.
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
-        let entries: Vec<Entry> = entries.into_iter().collect();
-        let append = |writing: &WriteTransaction| {
-            let mut log = writing.open_table(LOG).map_err(io_error)?;
-            let mut bytes = 0;
-            for entry in entries {
-                let row = entry.log_id.index.to_be_bytes();
-                bytes += row.len() + put(&mut log, &row, &EntryForm::from(entry))?;
-            }
-            Ok(bytes as u64)
-        };
-
-        let bytes = self.disk.run(|disk| disk.transact(Commit::Synced, append));
+        let entries: Vec<EntryForm> = entries.into_iter().map(Into::into).collect();
+        let bytes = self.disk.run(move |disk| {
+            let record = JournalRecord::Entries(entries.clone());
+            disk.transact(Commit::Journaled(record), |writing| {
+                insert(writing, &entries)
+            })
+        });
         self.bytes.fetch_add(bytes.await?, Ordering::Relaxed);
-        callback.io_completed(Ok(()));
+
+        let disk = Arc::clone(&self.disk);
+        tokio::spawn(async move { callback.io_completed(disk.flush().await) });
         Ok(())
     }
 
@@ -201,6 +198,31 @@ impl RaftLogStorage<Types> for Log {
         let range = (Bound::Unbounded, Bound::Included(last.index));
         self.remove(range, Some(last)).await
     }
+}
+
+/// Returns the size of the entries.
+pub(super) fn insert(writing: &WriteTransaction, entries: &[EntryForm]) -> io::Result<u64> {
+    let mut log = writing.open_table(LOG).map_err(io_error)?;
+    let mut bytes = 0;
+    for entry in entries {
+        let row = entry.index().to_be_bytes();
+        bytes += row.len() + put(&mut log, &row, entry)?;
+    }
+    Ok(bytes as u64)
+}
+
+/// Forgets that the stored vote has won. A restored leader would otherwise go on at once, and
+/// give new entries the ids of those that it has lost.
+pub(super) fn withdraw_lead(writing: &WriteTransaction) -> io::Result<()> {
+    let mut local = writing.open_table(LOCAL).map_err(io_error)?;
+    if let Some(vote) = get::<VoteForm>(&local, VOTE_ROW)? {
+        let vote = Vote {
+            committed: false,
+            ..vote.into()
+        };
+        put(&mut local, VOTE_ROW, &VoteForm::from(vote))?;
+    }
+    Ok(())
 }
 
 fn slice(bound: &Bound<[u8; 8]>) -> Bound<&[u8]> {

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use openraft::{
     EntryPayload, StorageError,
     impls::leader_id_adv::LeaderId,
-    storage::RaftStateMachine,
+    storage::{RaftLogStorageExt, RaftStateMachine},
     testing::log::{StoreBuilder, Suite},
 };
 use opus_core::{NodeId, OverlayId};
@@ -100,9 +100,16 @@ impl StoreBuilder<Types, Log, Machine, TempDir> for Alone {
 }
 
 async fn open(path: &Path) -> io::Result<Arc<Disk>> {
+    let file = files_at(path);
+    blocking(&Alone, || Disk::open(Arc::new(Alone), file)).await
+}
+
+fn files_at(path: &Path) -> StoreFile {
     let mut options = File::options();
-    let file = options.read(true).write(true).create(true).open(path)?;
-    blocking(&Alone, || Disk::open(Arc::new(Alone), StoreFile::of(file)?)).await
+    options.read(true).write(true).create(true);
+    let [file, journal] =
+        [path, &path.with_extension("journal")].map(|at| options.open(at).unwrap());
+    StoreFile::of(file, journal).unwrap()
 }
 
 async fn apply(machine: &mut Machine, index: u64, command: Bytes) -> io::Result<()> {
@@ -114,6 +121,8 @@ async fn apply(machine: &mut Machine, index: u64, command: Bytes) -> io::Result<
         log_id: LogId::new(leader, index),
         payload: EntryPayload::Normal(Proposal(command)),
     };
+    let mut log = Log::open(&machine.disk).await?;
+    log.blocking_append([entry.clone()]).await.unwrap();
     machine
         .apply(futures::stream::iter([Ok((entry, None))]))
         .await
@@ -128,9 +137,10 @@ async fn configured(path: &Path) -> (Arc<Disk>, Machine) {
         ..Settings::default()
     };
 
-    apply(&mut machine, 1, wire::encode(&Command::Configure(settings)))
-        .await
-        .unwrap();
+    for index in [0, 1] {
+        let command = wire::encode(&Command::Configure(settings.clone()));
+        apply(&mut machine, index, command).await.unwrap();
+    }
     (disk, machine)
 }
 
@@ -176,7 +186,12 @@ async fn duplicate_counts_once_however_late_and_old_outcomes_go() {
     let view = ReadView::open(&disk).unwrap();
     let values = view.values(&[key()]).unwrap().unwrap().values;
     assert_eq!(values[0].as_ref().unwrap().value, "1");
-    assert_eq!(view.page(None).unwrap().len(), 2, "the summary and the key");
+    let page = Scan::open(&disk).unwrap().page(&[]);
+    assert_eq!(
+        page.unwrap().unwrap().rows.len(),
+        2,
+        "the summary and the key"
+    );
 }
 
 #[tokio::test]
@@ -231,18 +246,103 @@ async fn changed_cut_and_foreign_files_count_as_damaged() {
 fn moved_file_is_no_copy_from_then_on() {
     let dir = tempfile::tempdir().unwrap();
     let is_copied = |birth, is_moved| {
-        let mut options = File::options();
-        options.read(true).write(true).create(true);
         let file = StoreFile {
             birth: Some(birth),
             is_moved,
-            ..StoreFile::of(options.open(dir.path().join("store")).unwrap()).unwrap()
+            ..files_at(&dir.path().join("store"))
         };
-        Disk::open(Arc::new(Alone), file).unwrap().is_copied()
+        Disk::open(Arc::new(Alone), file).unwrap().doubt().is_some()
     };
 
     assert!(!is_copied(1, false));
     assert!(!is_copied(2, true));
     assert!(!is_copied(2, false));
     assert!(is_copied(3, false));
+}
+
+fn set(number: u64, name: u64, value: Option<Vec<u8>>) -> Bytes {
+    let change = value.map_or(Change::Delete, |value| Change::Set(value.into()));
+    wire::encode(&Command::Write(Write {
+        id: WriteId {
+            number,
+            ..WriteId::default()
+        },
+        conditions: Vec::new(),
+        changes: vec![(EntryKey::in_bucket(None, format!("{name:02}")), change)],
+    }))
+}
+
+#[tokio::test]
+async fn files_of_a_crash_have_all_writes_before_a_torn_record() {
+    let dir = tempfile::tempdir().unwrap();
+    let (live, crashed) = (dir.path().join("live"), dir.path().join("crashed"));
+    let (_disk, mut machine) = configured(&live).await;
+    for index in 2..=5 {
+        let value = format!("value {index}").into_bytes();
+        apply(&mut machine, index, set(index, index, Some(value)))
+            .await
+            .unwrap();
+    }
+
+    let mut journal = std::fs::read(live.with_extension("journal")).unwrap();
+    for expected in [4, 2] {
+        std::fs::copy(&live, &crashed).unwrap();
+        std::fs::write(crashed.with_extension("journal"), &journal).unwrap();
+        // The second opening finds the records in the database too.
+        for _ in 0..2 {
+            let summary = ReadView::open(&open(&crashed).await.unwrap())
+                .unwrap()
+                .summary;
+            assert_eq!(
+                (summary.totals.keys, summary.totals.rev),
+                (expected, expected)
+            );
+            assert!(!machine.differs(summary.index(), summary.digest));
+        }
+
+        let at = journal.windows(7).position(|bytes| bytes == b"value 4");
+        if let Some(at) = at {
+            journal[at] ^= 1;
+        }
+    }
+}
+
+#[tokio::test]
+async fn scan_keeps_its_revision_while_all_rows_change() {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, mut machine) = configured(&dir.path().join("store")).await;
+    let mut index = 1;
+    let mut change = async |name, value: Option<u8>| {
+        index += 1;
+        let command = set(index, name, value.map(|byte| vec![byte; 40_000]));
+        apply(&mut machine, index, command).await.unwrap();
+    };
+    for name in (0..40).step_by(2) {
+        change(name, Some(0)).await;
+    }
+
+    let (scan, mut expected) = (Scan::open(&disk).unwrap(), Vec::new());
+    let (quiet, mut next) = (Scan::open(&disk).unwrap(), Some(Bytes::new()));
+    while let Some(after) = next {
+        let page = quiet.page(&after).unwrap().unwrap();
+        expected.extend(page.rows);
+        next = page.next;
+    }
+
+    let (mut rows, mut next, mut round) = (Vec::new(), Some(Bytes::new()), 0);
+    while let Some(after) = next {
+        round += 1;
+        for name in 0..42 {
+            change(
+                name,
+                Some(round).filter(|_| (name + u64::from(round)) % 3 == 0),
+            )
+            .await;
+        }
+        let page = scan.page(&after).unwrap().unwrap();
+        rows.extend(page.rows);
+        next = page.next;
+    }
+    assert!(round > 2 && rows == expected);
+    assert!(scan.page(&[]).unwrap().is_err());
 }

@@ -1,45 +1,27 @@
-//! One revision of the replicated rows, for reads, exports and snapshots.
+//! One revision of the replicated rows, for a short read.
 
-use std::{fmt, io, ops::Bound, sync::Arc};
+use std::{io, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 use opus_ipc::message::{
     Fault,
-    state::{
-        CALL_BYTES_MAX, CALL_KEYS_MAX, LIST_KEYS_MAX, StateEntry, StateKeys, StateValue,
-        StateValues,
-    },
+    state::{CALL_BYTES_MAX, LIST_KEYS_MAX, StateEntry, StateKeys, StateValue, StateValues},
 };
 use redb::{ReadOnlyTable, ReadableTable};
 
-use super::{Disk, ROWS, Summary, damaged, get, io_error, seal, unseal};
-use crate::key::{EntryKey, SECRET_ROW, SUMMARY_ROW, check_size};
-
-/// Bytes and rows of a snapshot's page, unless its first row is larger.
-const PAGE_BYTES_MAX: usize = 256 << 10;
-const PAGE_ROWS_MAX: usize = 2_048;
-
-/// A row and its sealed value.
-pub(crate) type Row = (Bytes, Bytes);
+use super::{Disk, ROWS, Row, Summary, damaged, get, io_error, seal, unseal};
+use crate::key::{EntryKey, SUMMARY_ROW, check_size};
 
 /// A read transaction. Its methods block. While it exists, the file cannot reuse changed pages.
 pub(crate) struct ReadView {
-    pub(crate) disk: Arc<Disk>,
     pub(crate) summary: Summary,
     rows: ReadOnlyTable<&'static [u8], &'static [u8]>,
-}
-
-/// The entries that one call may carry, and the row to continue after, unless they are the last.
-pub(crate) struct EntryPage {
-    pub(crate) entries: Vec<StateEntry>,
-    pub(crate) last_row: Option<Bytes>,
 }
 
 impl ReadView {
     pub(crate) fn open(disk: &Arc<Disk>) -> io::Result<Self> {
         let rows = disk.begin_read()?.open_table(ROWS).map_err(io_error)?;
         Ok(Self {
-            disk: Arc::clone(disk),
             summary: get(&rows, &[SUMMARY_ROW])?.unwrap_or_default(),
             rows,
         })
@@ -98,63 +80,16 @@ impl ReadView {
         }
         Ok(secrets)
     }
-
-    /// The next secrets and keys of an export.
-    pub(crate) fn entries(&self, after: Option<&[u8]>) -> io::Result<EntryPage> {
-        let first = Bound::Included(&[SECRET_ROW][..]);
-        let after = after.filter(|&row| row >= &[SECRET_ROW][..]);
-        let range = (after.map_or(first, Bound::Excluded), Bound::Unbounded);
-
-        let mut entries = Vec::new();
-        let mut last_row = None;
-        let mut bytes = 0;
-        for stored in self.rows.range(range).map_err(io_error)? {
-            let (row, sealed) = stored.map_err(io_error)?;
-            let key = key_of(row.value())?;
-            let value = unpack(row.value(), sealed.value())?.value;
-
-            bytes += key.name.len() + value.len();
-            if bytes > CALL_BYTES_MAX || entries.len() == CALL_KEYS_MAX {
-                return Ok(EntryPage { entries, last_row });
-            }
-            entries.push(StateEntry::new(key.bucket, key.name, value));
-            last_row = Some(Bytes::copy_from_slice(row.value()));
-        }
-
-        let last_row = None;
-        Ok(EntryPage { entries, last_row })
-    }
-
-    /// The next rows of a snapshot. Empty at its end.
-    pub(crate) fn page(&self, after: Option<&[u8]>) -> io::Result<Vec<Row>> {
-        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let mut page = Vec::new();
-        let mut bytes = 0;
-
-        for stored in self
-            .rows
-            .range((start, Bound::Unbounded))
-            .map_err(io_error)?
-        {
-            let (row, sealed) = stored.map_err(io_error)?;
-            let (row, sealed) = (row.value(), sealed.value());
-
-            bytes += row.len() + sealed.len();
-            if (bytes > PAGE_BYTES_MAX && !page.is_empty()) || page.len() == PAGE_ROWS_MAX {
-                break;
-            }
-            // Damage must stop this copy, instead of spreading.
-            unseal(row, sealed)?;
-            page.push((Bytes::copy_from_slice(row), Bytes::copy_from_slice(sealed)));
-        }
-        Ok(page)
-    }
 }
 
-impl fmt::Debug for ReadView {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "revision {} of {:?}", self.summary.totals.rev, self.disk)
-    }
+/// A secret or a key of an export.
+pub(crate) fn entry_of((row, sealed): &Row) -> io::Result<StateEntry> {
+    let key = key_of(row)?;
+    Ok(StateEntry::new(
+        key.bucket,
+        key.name,
+        unpack(row, sealed)?.value,
+    ))
 }
 
 pub(super) fn stored_value(

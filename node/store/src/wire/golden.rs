@@ -46,6 +46,7 @@ fn requests_keep_their_golden_bytes() {
             Ask::Propose(write()),
             Ask::ReadIndex,
             Ask::Survey,
+            Ask::Standing,
             Ask::Call(Some(permit), StoreCall::Position),
             Ask::Consent {
                 owner: NODE,
@@ -118,6 +119,7 @@ fn raft_asks() -> [RaftAsk; 4] {
         applied: last,
         membership: Some((log_id(2).into(), (&membership).into())),
         totals: totals(),
+        digest: 3,
     };
 
     let payloads = [
@@ -151,7 +153,7 @@ fn raft_asks() -> [RaftAsk; 4] {
     ]
 }
 
-fn answers() -> [Answer; 13] {
+fn answers() -> [Answer; 15] {
     let values = StateValues::new(2, vec![Some(StateValue::new("value".into(), 1)), None]);
     let keys = StateKeys::new(vec!["key".to_owned()], true);
 
@@ -172,7 +174,14 @@ fn answers() -> [Answer; 13] {
         Answer::Raft(STAMP, RaftAnswer::Appended(None)),
         Answer::Stranger(1),
         Answer::Outdated(STAMP),
-        Answer::Hello(1, 2, true),
+        Answer::Diverged,
+        Answer::Standing(Standing {
+            vote: Some(vote()),
+            last: Some(log_id(1).into()),
+            voters: vec![NODE],
+            leads: true,
+        }),
+        Answer::Hello(1, 2, 3, true),
         Answer::Index(1),
         Answer::Written(1, WriteOutcome::Expired),
         Answer::Values(values),

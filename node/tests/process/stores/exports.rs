@@ -126,9 +126,10 @@ async fn host_with_a_lost_copy_does_not_export_a_replaced_generation() {
 
     node.stop().await;
     let files = fs::read_dir(bench.path("a/d/stores")).unwrap().flatten();
-    let current = files
-        .map(|file| file.path())
-        .find(|path| path.to_string_lossy().contains(&format!("{group:016x}")));
+    let current = files.map(|file| file.path()).find(|path| {
+        path.to_string_lossy()
+            .ends_with(&format!("{group:016x}.redb"))
+    });
     fs::remove_file(current.unwrap()).unwrap();
     node.start().await;
 
@@ -156,26 +157,27 @@ async fn stalled_export(bench: &Bench, flags: &str) -> Child {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn store_recovers_if_an_export_under_writes_fills_the_disk_limit() {
-    let (bench, node) = with_store("--state-max 2MiB").await;
+async fn stalled_export_keeps_its_revision_and_no_pages() {
+    let (bench, _node) = with_store("--state-max 2MiB").await;
     own(&bench, "limit --disk 30MB").await;
     fill(&bench).await;
     let stalled = stalled_export(&bench, "").await;
 
-    let value = noise(200_000);
-    until("the copy stops", async || {
-        feed(&bench, "state set api 0 -", &value).await;
-        node.log().contains("outgrown")
-    })
-    .await;
-    until("the copy runs again", async || {
-        code(&bench.run(&format!("{AT_OWNER} state get api 5")).await) == 0
-    })
-    .await;
+    // Twice the limit.
+    for _ in 0..300 {
+        let set = feed(&bench, "state set api 5 -", &[b'x'; 200_000]).await;
+        assert_eq!(code(&set), 0, "{}", errors(&set));
+    }
+    let files = fs::read_dir(bench.path("a/d/stores")).unwrap().flatten();
+    let bytes: u64 = files
+        .map(|file| opus_config::state::size(&file.metadata().unwrap()))
+        .sum();
+    assert!(bytes < 20 << 20, "{bytes}");
 
     let ended = stalled.wait_with_output().await.unwrap();
-    assert_has(&errors(&ended), "begin it again");
-    assert!(export(&bench, "").await.len() > 1_200_000);
+    assert_eq!(code(&ended), 0, "{}", errors(&ended));
+    assert!(ended.stdout.len() > 1_200_000);
+    assert!(!ended.stdout.windows(99).any(|bytes| bytes == [b'x'; 99]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

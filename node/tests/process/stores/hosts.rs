@@ -3,7 +3,78 @@
 use serde_json::json;
 
 use super::{AT_OWNER, HOSTING, host_flags, own, own_fails, own_json, table, with_store};
-use crate::bench::{Bench, assert_has, code, errors, until};
+use crate::{
+    audiences::Machine,
+    bench::{Bench, assert_has, code, errors, until},
+};
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; only waits"]
+async fn store_serves_after_all_its_hosts_are_copied() {
+    let (bench, owner) = with_store("").await;
+    let others = [
+        bench.join("b", &owner, HOSTING).await,
+        bench.join("c", &owner, HOSTING).await,
+    ];
+    let hosts = host_flags(&[&owner, &others[0], &others[1]]).await;
+    own(&bench, &format!("state create api {hosts}")).await;
+    own(&bench, "state add api n").await;
+
+    let address = owner.address("/tcp/").await;
+    let mut nodes: Vec<_> = [owner].into_iter().chain(others).collect();
+    nodes[0]
+        .command
+        .args(["--listen", address.split("/p2p").next().unwrap()]);
+    for node in &mut nodes {
+        node.kill().await;
+    }
+    for name in ["a", "b", "c"] {
+        let copied = bench
+            .tool("cp", &format!("-a {name}/d {name}/copy"))
+            .status()
+            .await;
+        assert!(copied.unwrap().success());
+        std::fs::remove_dir_all(bench.path(name).join("d")).unwrap();
+        std::fs::rename(bench.path(name).join("copy"), bench.path(name).join("d")).unwrap();
+    }
+
+    nodes[0].start().await;
+    own_fails(
+        &bench,
+        "state get api n",
+        6,
+        "waits for a leader or for all hosts",
+    )
+    .await;
+    for node in &mut nodes[1..] {
+        node.start().await;
+    }
+    until("the store serves", async || {
+        bench
+            .run(&format!("{AT_OWNER} state get api n"))
+            .await
+            .stdout
+            == b"1"
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn expulsion_of_the_only_host_needs_consent() {
+    let server = Machine::first().await;
+    let attic = server.admit("--label attic").await;
+    server.admit("--label desk").await;
+    attic.text("limit --hosting all").await;
+    server.text("state create notes --host attic").await;
+
+    let refused = "--socket n/s expel attic";
+    server.home.fails(refused, 1, "the store of notes").await;
+    assert_has(&server.text("expel attic --dry-run --json").await, "notes.");
+    server.text("expel desk").await;
+    server.text("state set notes k v").await;
+    server.text("expel attic --yes").await;
+}
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; only waits"]

@@ -27,6 +27,7 @@ struct Problem {
 enum ProblemKind {
     NoMajority,
     HostDown,
+    HostJoining,
     NearlyFull,
 }
 
@@ -69,6 +70,7 @@ fn problem(app: &str, view: &StateView) -> Option<Problem> {
         .clone()
         .filter_map(|host| Some(format!("{}: {}", host.node, host.problem.as_ref()?)));
     let down: Vec<String> = down.collect();
+    let joining = hosts.clone().find(|host| host.role == "joining");
     let counts = format!("{} of {} hosts", down.len(), hosts.count());
     let details = if down.is_empty() {
         String::new()
@@ -91,6 +93,15 @@ fn problem(app: &str, view: &StateView) -> Option<Problem> {
             format!("the store of {app} misses {counts}"),
             "start or repair them before another fails, or let the owner name others with --host"
                 .to_owned(),
+        )
+    } else if let Some(host) = joining {
+        (
+            ProblemKind::HostJoining,
+            format!(
+                "{} is still receiving the store of {app}, and has no vote",
+                host.node
+            ),
+            format!("leave the other hosts running; `opus-node state show {app}` has its progress"),
         )
     } else if 100 * view.bytes >= FULL_PERCENT * view.bytes_max {
         let percent = 100 * view.bytes / view.bytes_max.max(1);
@@ -148,7 +159,11 @@ mod tests {
 
     #[test]
     fn missing_host_is_reported_before_the_majority_is_lost() {
-        assert_eq!(kind(&["leader", "follower", "joining"], 89), None);
+        assert_eq!(kind(&["leader", "follower", "follower"], 89), None);
+        assert_eq!(
+            kind(&["leader", "follower", "joining"], 89),
+            Some(ProblemKind::HostJoining)
+        );
         assert_eq!(kind(&["leader"], 90), Some(ProblemKind::NearlyFull));
         assert_eq!(
             kind(&["leader", "follower", "down"], 90),

@@ -27,13 +27,16 @@ fn running_copy_reserves_space_and_its_spec_survives_a_restart() {
     state.enforce(50 << 20);
     let (files, app) = (StoreFiles::new(state.clone()), app());
     let (store, other) = (app.id(), OverlayId(1));
-    assert_eq!(files.check_room(other, 10 << 20), Ok(()));
+    assert_eq!(files.check_room(&BTreeMap::new(), other, 10 << 20), Ok(()));
 
     files.open(store).unwrap();
     let apps = BTreeMap::from([(store.overlay, app)]);
-    files.sweep(&apps, &[store].into(), &BTreeSet::new(), Duration::ZERO);
-    assert!(files.check_room(other, 10 << 20).is_err());
-    assert_eq!(files.check_room(store.overlay, 12 << 20), Ok(()));
+    files.sweep(&apps, &[(store, true)].into(), &BTreeSet::new());
+    assert!(files.check_room(&BTreeMap::new(), other, 10 << 20).is_err());
+    assert_eq!(
+        files.check_room(&BTreeMap::new(), store.overlay, 12 << 20),
+        Ok(())
+    );
 
     assert_eq!(StoreFiles::new(state).load(), apps);
 }
@@ -49,8 +52,8 @@ fn with_file(dir: &Path, mib: usize) -> StoreFiles {
 
 fn sweep(files: &StoreFiles, running: &[StoreId]) {
     let apps = BTreeMap::from([(app().id().overlay, app())]);
-    let running = running.iter().copied().collect();
-    files.sweep(&apps, &running, &BTreeSet::new(), Duration::ZERO);
+    let running = running.iter().map(|&store| (store, true)).collect();
+    files.sweep(&apps, &running, &BTreeSet::new());
 }
 
 #[test]
@@ -59,8 +62,15 @@ fn replaced_file_leaves_room_for_its_successor_only() {
     let files = with_file(temp.path(), 25);
     sweep(&files, &[]);
 
-    assert_eq!(files.check_room(app().id().overlay, 10 << 20), Ok(()));
-    assert!(files.check_room(OverlayId(1), 10 << 20).is_err());
+    assert_eq!(
+        files.check_room(&BTreeMap::new(), app().id().overlay, 10 << 20),
+        Ok(())
+    );
+    assert!(
+        files
+            .check_room(&BTreeMap::new(), OverlayId(1), 10 << 20)
+            .is_err()
+    );
 }
 
 #[test]
@@ -109,7 +119,10 @@ fn unwritten_end_of_a_file_takes_no_room() {
     files.state.enforce(50 << 20);
     sweep(&files, &[store]);
     assert!(!files.is_overfull(store));
-    assert_eq!(files.check_room(OverlayId(1), 2 << 20), Ok(()));
+    assert_eq!(
+        files.check_room(&BTreeMap::new(), OverlayId(1), 2 << 20),
+        Ok(())
+    );
 }
 
 #[test]
@@ -135,13 +148,8 @@ fn only_a_known_unused_copy_expires_and_a_banned_one_goes_at_once() {
         let file = File::open(files.path(store, STORE_EXTENSION)).unwrap();
         file.set_modified(SystemTime::UNIX_EPOCH + used_at).unwrap();
 
-        let running = running.iter().copied().collect();
-        files.sweep(
-            apps,
-            &running,
-            &banned.iter().copied().collect(),
-            Duration::ZERO,
-        );
+        let running = running.iter().map(|&store| (store, true)).collect();
+        files.sweep(apps, &running, &banned.iter().copied().collect());
         files.exists(store)
     };
 
@@ -150,4 +158,45 @@ fn only_a_known_unused_copy_expires_and_a_banned_one_goes_at_once() {
     assert!(stays(6, &known, &[], &[]));
     assert!(!stays(8, &known, &[], &[]));
     assert!(!stays(0, &known, &[], &[store.overlay]));
+}
+
+#[test]
+fn damaged_file_stays_until_its_successor_has_the_data() {
+    let (temp, store) = (tempfile::tempdir().unwrap(), app().id());
+    let files = with_file(temp.path(), 0);
+    files.set_aside(store).unwrap();
+    let spare = files.path(store, SPARE_EXTENSION);
+    File::open(&spare)
+        .unwrap()
+        .set_modified(SystemTime::UNIX_EPOCH)
+        .unwrap();
+
+    let apps = BTreeMap::from([(store.overlay, app())]);
+    for is_whole in [false, true] {
+        files.sweep(&apps, &[(store, is_whole)].into(), &BTreeSet::new());
+        assert_eq!(
+            [spare.exists(), journal_of(&spare).exists()],
+            [!is_whole; 2]
+        );
+    }
+}
+
+#[test]
+fn simultaneous_stores_are_promised_the_room_once() {
+    let temp = tempfile::tempdir().unwrap();
+    let files = with_file(temp.path(), 0);
+    let promised = [1, 2, 1].map(|overlay| files.promise_room(OverlayId(overlay), 10 << 20));
+    assert_eq!(promised.map(|result| result.is_ok()), [true, false, true]);
+}
+
+#[test]
+fn restored_directory_changes_the_birth_of_unchanged_files() {
+    let (temp, store) = (tempfile::tempdir().unwrap(), app().id());
+    let files = with_file(temp.path(), 0);
+    let before = files.open(store).unwrap().birth;
+    state::doubt_stores(&files.state, 7).unwrap();
+
+    let after = files.open(store).unwrap().birth;
+    assert!(after.is_some() && after != before);
+    assert_eq!(files.open(store).unwrap().birth, after);
 }

@@ -1,0 +1,122 @@
+//! Takes a copy through the states of [`crate::trust`].
+
+use std::{collections::BTreeMap, convert::Infallible, io, time::Duration};
+
+use futures::future::join_all;
+use openraft::{RaftLogReader, raft::VoteRequest, storage::RaftLogStorage};
+use opus_ipc::message::Fault;
+use tokio::time::{sleep, timeout};
+
+use super::RunningCopy;
+use crate::{
+    environment::StoreLane,
+    raft::{LogId, Vote},
+    trust::{Doubt, Floor, Standing, Trust, contradicts, floor_of},
+    wire::{Answer, Ask, unavailable},
+};
+
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// Time for a leader's confirmation, within that of an urgent request.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl RunningCopy {
+    pub(crate) async fn standing(&self) -> Result<Standing, Fault> {
+        let confirmed = timeout(CONFIRMATION_TIMEOUT, self.read_index()).await;
+        let vote = self.log.clone().read_vote().await.map_err(unavailable)?;
+        let last = self.last_entry().await.map_err(unavailable)?;
+
+        Ok(Standing {
+            vote: vote.map(Into::into),
+            last: last.map(Into::into),
+            voters: self.voter_nodes(),
+            leads: matches!(confirmed, Ok(Ok(_))),
+        })
+    }
+
+    /// Ends the doubt of a restored copy. Returns only with a failure.
+    pub(super) async fn recover(&self) -> io::Result<Infallible> {
+        let restored = Trust::Doubted(Doubt::Restored);
+        if self.disk().doubt() == Some(Doubt::Restored) {
+            let floor = self.await_floor().await;
+            self.adopt_vote(floor).await?;
+            let behind = Trust::Behind(floor.last);
+            self.transport.change_trust(restored, behind);
+
+            while self.last_entry().await? < floor.last {
+                sleep(RETRY_DELAY).await;
+            }
+            if self.transport.trust() == behind {
+                self.disk().run(|disk| disk.set_doubt(None, 0)).await?;
+                self.transport.change_trust(behind, Trust::Full);
+                self.raft.runtime_config().elect(true);
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// Stops this copy if a leader with `vote` has `entries` in place of those that it has applied.
+    pub(super) async fn compare(
+        &self,
+        vote: Vote,
+        mut entries: impl Iterator<Item = LogId>,
+    ) -> io::Result<()> {
+        let applied = self.summary.borrow().applied.map(LogId::from);
+        // A leader that has been replaced may have any entries.
+        if entries.any(|entry| contradicts(applied, entry))
+            && self.log.clone().read_vote().await? <= Some(vote)
+        {
+            self.transport.mark_diverged();
+            return Err(io::Error::other("it has applied other entries"));
+        }
+        Ok(())
+    }
+
+    async fn await_floor(&self) -> Floor {
+        loop {
+            let Some(app) = self.app() else {
+                sleep(RETRY_DELAY).await;
+                continue;
+            };
+
+            let ask = async |node| {
+                if node == self.env().me() {
+                    return Some((node, self.standing().await.ok()?));
+                }
+                let reply = self
+                    .transport
+                    .request(node, StoreLane::Urgent, &Ask::Standing);
+                let Ok(Answer::Standing(standing)) = reply.await else {
+                    return None;
+                };
+                Some((node, standing))
+            };
+            let answers = join_all(app.table.members().map(ask)).await;
+            let answers: BTreeMap<_, _> = answers.into_iter().flatten().collect();
+            match floor_of(&app.table, &answers) {
+                Some(floor) => return floor,
+                None => sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+
+    /// openraft stores the vote of a candidate with a long enough log, unless its own is higher.
+    async fn adopt_vote(&self, floor: Floor) -> io::Result<()> {
+        let Some(vote) = floor.vote else {
+            return Ok(());
+        };
+        let request = VoteRequest {
+            vote: Vote {
+                committed: false,
+                ..vote
+            },
+            last_log_id: floor.last.max(self.last_entry().await?),
+            leadership_transfer_from: None,
+        };
+        let ballot = self.raft.vote(request).await;
+        ballot.map(drop).map_err(io::Error::other)
+    }
+
+    async fn last_entry(&self) -> io::Result<Option<LogId>> {
+        Ok(self.log.clone().get_log_state().await?.last_log_id)
+    }
+}
