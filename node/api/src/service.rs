@@ -35,6 +35,7 @@ mod attach;
 mod attachments;
 pub mod checks;
 pub mod clock;
+mod commits;
 mod config;
 mod content;
 mod crowd;
@@ -84,6 +85,7 @@ struct ServiceState {
     ctx: Arc<ServiceCtx>,
     attachments: Arc<Attachments>,
     served: Mutex<RequestCounts>,
+    commits: Arc<commits::CommitQueues>,
     disk: DiskProbe,
     overview: Arc<OverviewCache>,
     /// The time limit for draining, once a client has asked the node to stop.
@@ -129,6 +131,7 @@ impl NodeService {
             }),
             attachments: Arc::default(),
             served: Mutex::default(),
+            commits: Arc::default(),
             disk: DiskProbe::default(),
             overview: OverviewCache::new(),
             stop: watch::channel(None).0,
@@ -202,6 +205,10 @@ impl Service for NodeService {
             Request::DicastSet(params, reply) => keys::set(ctx, conn, params, reply),
             Request::DicastUnset(params, reply) => keys::unset(ctx, conn, params, reply),
             Request::MarketWant(params, reply) => market::want(ctx, conn, params, reply),
+            // A component's instances share a connection, and each awaits its own calls.
+            Request::StateCommit(params, reply) if conn.peer.role != Role::Component => {
+                self.0.commits.enqueue(ctx, conn, params, reply);
+            }
             request => {
                 let (state, conn) = (Arc::clone(&self.0), Arc::clone(conn));
                 opus_transport::task::spawn(async move { dispatch(&state, &conn, request).await });
@@ -232,10 +239,13 @@ impl Service for NodeService {
 #[rustfmt::skip]
 #[expect(clippy::too_many_lines, reason = "one arm for each method")]
 async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
-    let ServiceState { ctx, attachments: atts, served, disk, overview, stop } = state;
+    let ServiceState { ctx, attachments: atts, served, disk, overview, stop, .. } = state;
     let (handle, role) = (&ctx.handle, conn.peer.role);
     let program = CallingProgram { ctx, conn };
-    if !matches!(request, Request::NameSet(..)) {
+    // The calls of stores pin a name when they look it up.
+    if !matches!(request,
+        Request::NameSet(..) | Request::StateGet(..) | Request::StateList(..) | Request::StateCommit(..)
+    ) {
         names::pin_on_use(ctx, request.app()).await;
     }
 
@@ -259,10 +269,12 @@ async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
         Request::NodeReload(_, reply) => reply.end(config::reload(ctx).await),
         Request::NodeLimitSet(params, reply) => reply.end(lists::set(ctx, params).await),
         Request::AppDeploy(params, reply) => {
-            reply.end(apps::deploy(ctx, params.signed, params.dry_run == Some(true)).await);
+            let deployed = apps::deploy(ctx, params.signed, params.dry_run == Some(true)).await;
+            reply.end(ctx.renamed(deployed));
         }
         Request::AppUpdate(params, reply) => {
-            reply.end(apps::deploy(ctx, params.signed, params.dry_run == Some(true)).await);
+            let deployed = apps::deploy(ctx, params.signed, params.dry_run == Some(true)).await;
+            reply.end(ctx.renamed(deployed));
         }
         Request::AppRetire(params, reply) => {
             reply.end(apps::retire(ctx, params.signed, params.dry_run == Some(true)).await);
@@ -293,10 +305,12 @@ async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
             members::watch(ctx, atts, conn, params.att, sink).await;
         }
         Request::NameList(_, reply) => reply.end(names::list(ctx).await),
-        Request::NameSet(params, reply) => reply.end(names::set(ctx, params).await),
+        Request::NameSet(params, reply) => reply.end(ctx.renamed(names::set(ctx, params).await)),
         Request::NameCheck(params, reply) => reply.end(names::check(ctx, &params).await),
         Request::AppPermit(params, reply) => reply.end(apps::permit(ctx, conn, params).await),
-        Request::NameForget(params, reply) => reply.end(names::forget(ctx, params).await),
+        Request::NameForget(params, reply) => {
+            reply.end(ctx.renamed(names::forget(ctx, params).await));
+        }
         Request::AppReport(params, reply) => {
             reply.end(routes::report(ctx, atts, served, conn, params).await);
         }

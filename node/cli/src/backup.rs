@@ -19,15 +19,14 @@ use super::{
     secret_output::SecretOutput,
     service::{self, ServiceChoice},
     sources::sources,
-    state::has_stores,
+    state::{export_copies, report_restored},
     sys::stdio::RawInput,
 };
 
 /// Options of `backup`.
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct BackupArgs {
-    /// The file to write, or - for standard output. It contains secret keys, but no stores: state
-    /// export saves those
+    /// The file to write, or - for standard output. It contains secret keys, and this node's stores
     file: PathBuf,
 }
 
@@ -50,28 +49,34 @@ pub(super) fn backup(
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let settings = settings_of_node(global)?;
-    let header = header_of(&settings, &BaseDirectories::of_process())?;
+    let mut header = header_of(&settings, &BaseDirectories::of_process())?;
     let mut to = SecretOutput::open(&args.file, SecretKind::Backup)?;
     let is_stdout = to.is_stdout();
-    let summary = pack(&header, &mut to, &args.file).map_err(Failure::of_backup)?;
+    let (exports, failures) = export_copies(global, &mut header);
+    let summary = pack(&header, &exports, &mut to, &args.file).map_err(Failure::of_backup)?;
     to.finish().map_err(Failure::cannot("write", &args.file))?;
 
     let has_network_key = summary.keys.iter().any(|name| name == "network.key");
     if settings.text(keys::NETWORK_KEY.name).is_some() && !has_network_key {
         note("the network's key is not at this machine's default place, so the backup lacks it");
     }
-    let is_owner = summary.keys.iter().any(|name| name == "owner.key");
-    if is_owner || has_stores(&header.places.data_dir) {
+    if summary.keys.iter().any(|name| name == "owner.key") {
         note(
-            "the backup leaves out the stores of applications: a restored node fetches them from \
-             their other hosts, and `opus-node state export` saves one",
+            "the backup has no store that only other nodes host; `opus-node state export` saves one",
         );
+    }
+    if !failures.is_empty() {
+        let failures = failures.join("; ");
+        let message =
+            format!("the backup is written, but lacks all or part of a store: {failures}");
+        return Err(Failure::failed(message).help("opus-node state export NAME --out FILE"));
     }
     note("the backup is secret, and not encrypted; keep it away from this machine");
 
     let document = json!({
         "file": args.file, "peer_id": header.peer, "network": header.network,
         "files": summary.files, "bytes": summary.bytes, "keys": summary.keys,
+        "stores": header.stores.iter().map(|store| &store.app).collect::<Vec<_>>(),
     });
     let keys = [&[identity::FILE.to_owned()][..], &summary.keys].concat();
     let text = format!(
@@ -120,6 +125,7 @@ pub(super) fn restore(
         RestoreMode::Careful
     };
     let replaced = backup.restore(&places, mode).map_err(refused)?;
+    let stores = backup.restore_stores(&places).map_err(refused)?;
 
     for path in &replaced {
         note(&format!("what was there before is now {}", path.display()));
@@ -131,6 +137,7 @@ pub(super) fn restore(
             new.display()
         ));
     }
+    stores.iter().for_each(report_restored);
     let age = span(since_1970().as_secs().saturating_sub(header.created_s));
     note(&format!(
         "the backup is {age} old; the original must not run again"

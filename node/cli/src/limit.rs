@@ -82,6 +82,9 @@ struct LimitRow<'a> {
     name: &'static str,
     limit: Option<u64>,
     used: Option<u64>,
+    /// What stores may take besides.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reserved: Option<u64>,
     source: &'a str,
     local_exempt: bool,
 }
@@ -326,6 +329,9 @@ fn rows<'a>(config: &'a ConfigView, status: &Status) -> [LimitRow<'a>; 5] {
             name,
             limit: config.text(key).and_then(|text| parse(text).ok()),
             used,
+            reserved: resources
+                .filter(|_| name == "disk")
+                .and_then(|it| it.disk_reserved),
             source: config.get(key).map_or("default", |it| &it.origin),
             local_exempt: resources.is_some_and(|of| of.local_exempt.iter().any(|it| it == name)),
         }
@@ -348,6 +354,8 @@ fn show(to: &mut dyn Write, rows: &[LimitRow<'_>], policies: [[&str; 4]; 3]) -> 
         } else {
             (row.limit.map(units::show_size), row.used.map(units::about))
         };
+        let reserved = row.reserved.map(units::about);
+        let reserved = reserved.map(|bytes| format!(", and {bytes} reserved for stores"));
         let exemption = if row.local_exempt {
             "; exempts the local network"
         } else {
@@ -356,7 +364,7 @@ fn show(to: &mut dyn Write, rows: &[LimitRow<'_>], policies: [[&str; 4]; 3]) -> 
         lines.push(cells([
             row.name,
             limit.as_deref().unwrap_or(NONE),
-            used.as_deref().unwrap_or_default(),
+            &(used.unwrap_or_default() + &reserved.unwrap_or_default()),
             &format!("{}{exemption}", row.source),
         ]));
     }

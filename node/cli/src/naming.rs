@@ -43,7 +43,7 @@ pub(super) fn shown(text: &str) -> Cow<'_, str> {
 }
 
 /// Messages contain commands to copy, in which a name must remain one word.
-fn word(name: &str) -> String {
+pub(super) fn word(name: &str) -> String {
     let is_plain = |letter: char| letter.is_alphanumeric() || "/._-".contains(letter);
     if name.chars().all(is_plain) {
         name.to_owned()

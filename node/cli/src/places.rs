@@ -65,6 +65,7 @@ pub(super) fn header_of(
         created_s: since_1970().as_secs(),
         places,
         external: files,
+        stores: Vec::new(),
         other_key_dir: opus_keys::default_owner_key()
             .and_then(|key| Some(key.parent()?.to_owned())),
     })

@@ -4,6 +4,7 @@
 //! spec's table: `plan` decides the next one, and `change` takes the store there.
 
 mod args;
+mod backup;
 mod change;
 mod create;
 mod data;
@@ -19,6 +20,7 @@ mod show;
 use self::args::{SecretCommand, StateCommand};
 pub(super) use self::{
     args::{SecretArgs, StateArgs, StoreOptions},
+    backup::{export_copies, report_restored},
     change::{StoreChange, down_hosts, recover_table},
     notices::{check_ban, has_stores, stranded_stores, warn_of_revoked_hosts, warn_of_update},
     plan::StoreWishes,

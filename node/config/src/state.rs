@@ -167,6 +167,11 @@ impl StateDir {
         self.shared.space.reserve_for_stores(bytes);
     }
 
+    /// The last amount of [`Self::reserve_for_stores`].
+    pub fn reserved_bytes(&self) -> u64 {
+        self.shared.space.store_bytes()
+    }
+
     /// Bytes of the limit that a further store may reserve.
     pub fn room_for_stores(&self) -> u64 {
         self.shared.space.room()

@@ -1,8 +1,8 @@
 //! Copies a node into one file and back: its identity, keys, settings and state.
 //!
 //! `archive` is the format, `pack` chooses the files, and `unpack` puts them in place. Moving a
-//! node into the system service uses the same two steps. A backup has no stores;
-//! `export` is the format in which an owner saves one.
+//! node into the system service uses the same two steps. `export` is the format of a store,
+//! alone or within a backup.
 
 mod archive;
 pub mod export;
@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     pack::pack,
-    stores::copy_stores,
+    stores::{RestoredStore, SavedStore, copy_stores},
     unpack::{RestoreMode, VerifiedBackup, free_path},
 };
 
@@ -54,6 +54,9 @@ pub struct BackupHeader {
     pub places: NodePlaces,
     /// Settings and shared keys from other directories. They return to the configuration directory.
     pub external: Vec<PathBuf>,
+    /// The stores that the entries `stores/0` and so on are exports of.
+    #[serde(default)]
+    pub stores: Vec<SavedStore>,
     /// The directory of the owner's key, which may differ from that in `places` under `sudo`.
     #[serde(skip)]
     pub other_key_dir: Option<PathBuf>,

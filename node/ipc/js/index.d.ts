@@ -144,8 +144,13 @@ export interface Store {
   get(key: string, options?: ReadOptions): Promise<Entry | undefined>;
   /** Reads up to 128 keys at one revision. */
   getMany(keys: Iterable<string>, options?: ReadOptions): Promise<(Entry | undefined)[]>;
-  /** Returns the keys that begin with `prefix`, in order. Each 1,000 are one read. */
+  /** Returns the keys that begin with `prefix`, in order, and at one revision. */
   list(prefix?: string, options?: ReadOptions & { after?: string }): Promise<string[]>;
+  /** Like `list`, with the values. It holds one page in memory, and ends after a pause of 60 s. */
+  entries(
+    prefix?: string,
+    options?: ReadOptions & { after?: string },
+  ): AsyncGenerator<[key: string, entry: Entry]>;
   /**
    * Applies up to 128 changes, or none. Each key of `ifRev` must have that revision, where 0 means
    * absent. Otherwise this rejects with the code `exists`.
@@ -158,6 +163,8 @@ export interface Store {
   set(key: string, value: Value, options?: { ifRev?: number }): Promise<number>;
   /** Removes a key, if it exists. */
   delete(key: string, options?: { ifRev?: number }): Promise<void>;
+  /** Removes all keys that begin with `prefix`, at once. */
+  deletePrefix(prefix: string): Promise<void>;
   /** Adds `amount`, or 1, to a counter of decimal text. Returns the sum; a bigint from 2^53. */
   add(
     key: string,
@@ -179,7 +186,7 @@ export type Value = string | ArrayBuffer | ArrayBufferView;
 /** One operation of a commit. */
 export type Change =
   | readonly [op: "set", key: string, value: Value]
-  | readonly [op: "delete", key: string]
+  | readonly [op: "delete" | "delete_prefix", key: string]
   | readonly [op: "add", key: string, amount: number | bigint];
 
 /** A stored value. */

@@ -142,6 +142,7 @@ impl Limiter {
         Resources {
             memory: sys::resident_bytes().unwrap_or(0),
             disk: self.0.dir.used_bytes(),
+            disk_reserved: Some(self.0.dir.reserved_bytes()).filter(|&bytes| bytes > 0),
             started_s: self.0.started_s,
             month_ends_s,
             month_runs_out_s,

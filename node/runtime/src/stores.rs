@@ -16,6 +16,7 @@ use opus_store::{Environment, LinkError, StoreApp, StoreFile, StoreId, StoreLane
 use opus_transport::task::{lock, spawn};
 use tokio::{task::spawn_blocking, time::sleep};
 
+pub use self::files::stopped::StoppedStores;
 use self::{files::StoreFiles, links::Links};
 use crate::{
     runtime::{Core, Handle, Level, Stopped},
@@ -43,6 +44,8 @@ pub struct NodeStores {
     known: tokio::sync::Mutex<KnownApps>,
     /// The specs that [`Self::stores`] has.
     versions: Mutex<BTreeMap<OverlayId, Precedence>>,
+    /// The names by which programs have found a store since the last refresh.
+    named: Mutex<BTreeMap<String, Arc<StoreApp>>>,
 }
 
 #[derive(Debug, Default)]
@@ -89,6 +92,7 @@ impl NodeStores {
             env,
             known: tokio::sync::Mutex::default(),
             versions: Mutex::default(),
+            named: Mutex::default(),
         });
 
         spawn(inbound::serve(handle.clone(), Arc::clone(&this.stores)));
@@ -107,9 +111,21 @@ impl NodeStores {
         this
     }
 
-    /// The store of an application whose spec has at least `precedence`.
+    /// The store that [`Self::app`] has just found by `name`. This spares a busy program's calls
+    /// their turn in the event loop.
+    pub fn recent(&self, name: &str) -> Option<Arc<StoreApp>> {
+        lock(&self.named).get(name).cloned()
+    }
+
+    /// Must be called when a command has changed a spec or a name.
+    pub fn forget_recent(&self) {
+        lock(&self.named).clear();
+    }
+
+    /// The store of the application `name`, whose spec has at least `precedence`.
     pub async fn app(
         &self,
+        name: &str,
         overlay: OverlayId,
         precedence: Precedence,
         has_table: bool,
@@ -118,7 +134,9 @@ impl NodeStores {
         if known.map_or(has_table, |known| known < precedence) {
             self.refresh().await?;
         }
-        Ok(self.stores.app(overlay))
+        let app = self.stores.app(overlay);
+        lock(&self.named).extend(app.clone().map(|app| (name.to_owned(), app)));
+        Ok(app)
     }
 
     /// Whether the operator must hear of this store's problems. Any owner can name any node, so
@@ -184,6 +202,7 @@ impl NodeStores {
         apps.retain(|overlay, _| !banned.contains(overlay));
         self.stores.set_apps(apps);
         *lock(&self.versions) = versions;
+        self.forget_recent();
 
         let now = self.env.now();
         let is_due = known

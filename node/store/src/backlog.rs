@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-/// Writes are refused while an entry has waited longer than this.
+/// Writes are refused while an entry has waited longer than this and two round trips.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The entry that is being timed.
@@ -17,7 +17,13 @@ pub(crate) struct Backlog {
 
 impl Backlog {
     /// `applied` and `last` are indices of the log.
-    pub(crate) fn admits(&mut self, now: Duration, applied: u64, last: u64) -> bool {
+    pub(crate) fn admits(
+        &mut self,
+        now: Duration,
+        applied: u64,
+        last: u64,
+        round_trip: Duration,
+    ) -> bool {
         // Another leader may have cut the log below the timed entry.
         if applied >= self.index.min(last) {
             *self = Self {
@@ -25,7 +31,7 @@ impl Backlog {
                 since: now,
             };
         }
-        now.saturating_sub(self.since) <= WAIT_MAX
+        now.saturating_sub(self.since) <= WAIT_MAX + 2 * round_trip
     }
 }
 
@@ -36,8 +42,9 @@ mod tests {
     #[test]
     fn refuses_writes_until_the_slow_entries_are_applied_or_gone() {
         let mut backlog = Backlog::default();
-        let mut admits =
-            |at_s, applied, last| backlog.admits(Duration::from_secs(at_s), applied, last);
+        let mut admits = |at_s, applied, last| {
+            backlog.admits(Duration::from_secs(at_s), applied, last, Duration::ZERO)
+        };
 
         assert!(admits(100, 5, 9));
         assert!(admits(102, 6, 20));

@@ -14,31 +14,27 @@ use opus_apps::{PeerName, Permit};
 use opus_core::NodeId;
 use opus_ipc::message::{
     Code, Fault,
-    state::{
-        StateCommit, StateCommitted, StateGet, StateKeys, StateList, StateOp, StatePage,
-        StateSecrets, StateValues, StateView,
-    },
+    state::{StateCommit, StateCommitted, StateGet, StateOp, StateSecrets, StateValues, StateView},
 };
 use tokio::time::Instant;
 
 pub(crate) use self::queue::CallQueue;
 use crate::{
     app::{StoreApp, StoreId},
-    command::{Change, Write, WriteId, WriteOutcome},
+    command::{Change, Write, WriteId, WriteOutcome, bytes_of, check_writes},
     environment::lock,
     key::EntryKey,
     stores::Stores,
-    wire::{self, Age, Answer, ExportCursor, Query, StoreCall, unexpected, unknown},
+    wire::{Age, Answer, Query, StoreCall, unexpected, unknown},
 };
 
 mod attempts;
+mod pages;
 mod queue;
 mod view;
 
-/// A call fails after this time without a majority.
+/// A call fails after this time without a majority, and a round trip between the hosts.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The same for a later page of an export, and for a host that verifies the file to export.
-const EXPORT_PATIENCE: Duration = Duration::from_secs(60);
 /// An older index of the log is renewed before a write, which would probably expire with it.
 const FLOOR_AGE_MAX: Duration = Duration::from_secs(30);
 
@@ -66,6 +62,7 @@ pub(crate) struct Callers {
 #[derive(Debug, Default)]
 struct SharedCaller {
     queue: CallQueue,
+    ahead: pages::PagesAhead,
     /// The index of this node's last acknowledged write, which its reads must include.
     written: AtomicU64,
     /// The highest known index, and when it was learnt.
@@ -92,16 +89,20 @@ impl Callers {
     }
 
     pub(crate) fn retain(&self, is_current: impl Fn(StoreId) -> bool) {
-        lock(&self.stores).retain(|store, _| is_current(*store));
+        lock(&self.stores).retain(|store, shared| {
+            shared.ahead.expire();
+            is_current(*store)
+        });
     }
 }
 
 impl<'a> Caller<'a> {
     pub(crate) fn new(stores: &'a Stores, app: Arc<StoreApp>, permit: Option<Permit>) -> Self {
         let store = app.id();
+        let round_trip = stores.host(store).map(|host| host.round_trip());
         Self {
             shared: Arc::clone(lock(&stores.callers.stores).entry(store).or_default()),
-            deadline: Instant::now() + PATIENCE,
+            deadline: Instant::now() + PATIENCE + round_trip.unwrap_or_default(),
             stores,
             app,
             store,
@@ -130,19 +131,6 @@ impl<'a> Caller<'a> {
         Ok(values)
     }
 
-    pub async fn list(self, params: StateList) -> Result<StateKeys, Fault> {
-        let key = |name| EntryKey::in_bucket(params.bucket.as_deref(), name);
-        let query = Query::Keys {
-            prefix: key(params.prefix.unwrap_or_default()),
-            after: params.after.map(key),
-        };
-
-        let Answer::Keys(keys) = self.read(query, self.age(params.local)).await? else {
-            return Err(unexpected());
-        };
-        Ok(keys)
-    }
-
     /// Needs no majority, so that a replica can start beside a lone copy.
     pub async fn secrets(self) -> Result<StateSecrets, Fault> {
         let Answer::Secrets(secrets) = self.read(Query::Secrets, Age::Within(None)).await? else {
@@ -153,28 +141,28 @@ impl<'a> Caller<'a> {
 
     /// Errors: only after `deadline` may the write take effect, and then once.
     pub async fn commit(self, params: StateCommit) -> Result<StateCommitted, Fault> {
-        let key = |name| EntryKey::in_bucket(params.bucket.as_deref(), name);
-        let change = |op| match op {
-            StateOp::Set { key: name, value } => Ok((key(name), Change::Set(value))),
-            StateOp::Delete { key: name } => Ok((key(name), Change::Delete)),
-            StateOp::Add { key: name, value } => Ok((key(name), Change::Add(value))),
-            _ => Err(Fault::new(
-                Code::Unsupported,
-                "this node lacks that operation",
-            )),
-        };
+        self.write_one(write_of(params)?).await
+    }
 
-        let conditions = params.conditions.into_iter();
-        let write = Write {
-            id: WriteId::default(),
-            conditions: conditions.map(|(name, rev)| (key(name), rev)).collect(),
-            changes: params
-                .ops
-                .into_iter()
-                .map(change)
-                .collect::<Result<_, _>>()?,
-        };
-        self.write(write).await
+    /// Applies the first `commits` in their order, as many as fit into one call. Returns one result
+    /// for each of these.
+    pub async fn commit_in_order(
+        self,
+        commits: impl IntoIterator<Item = StateCommit>,
+    ) -> Vec<Result<StateCommitted, Fault>> {
+        let mut writes = Vec::new();
+        for params in commits {
+            let added = write_of(params).and_then(|write| {
+                writes.push(write);
+                check_writes(&writes).inspect_err(|_| drop(writes.pop()))
+            });
+            match added {
+                Err(fault) if writes.is_empty() => return vec![Err(fault)],
+                Err(_) => break,
+                Ok(()) => {}
+            }
+        }
+        self.write(writes).await
     }
 
     /// `None` deletes the secret.
@@ -186,7 +174,7 @@ impl<'a> Caller<'a> {
             )],
             ..Write::default()
         };
-        self.write(write).await.map(drop)
+        self.write_one(write).await.map(drop)
     }
 
     /// Shows every host as down if none replies.
@@ -202,34 +190,6 @@ impl<'a> Caller<'a> {
         }
     }
 
-    /// The page after `cursor`. `from`: the only host to ask, which then needs no majority.
-    pub async fn export(
-        mut self,
-        from: Option<NodeId>,
-        cursor: Option<Bytes>,
-    ) -> Result<StatePage, Fault> {
-        let cursor: Option<ExportCursor> = cursor.as_deref().map(wire::decode).transpose()?;
-        let host = cursor.as_ref().map(|cursor| cursor.host).or(from);
-        let hosts = host.map_or_else(|| self.hosts(), |host| vec![host]);
-        let given_up_at = Instant::now() + EXPORT_PATIENCE;
-        if cursor.is_some() {
-            self.deadline = given_up_at;
-        }
-
-        let age = from.map_or(Age::Within(Some(0)), |_| Age::Local);
-        let call = StoreCall::Export { age, cursor };
-        loop {
-            match self.call(&call, &hosts).await {
-                Ok(Answer::Page(page)) => return Ok(page),
-                Ok(_) => return Err(unexpected()),
-                Err(fault) if fault.code == Code::Busy && Instant::now() < given_up_at => {
-                    self.deadline = Instant::now() + PATIENCE;
-                }
-                Err(fault) => return Err(fault),
-            }
-        }
-    }
-
     fn age(&self, is_local: bool) -> Age {
         if is_local {
             Age::Local
@@ -238,17 +198,20 @@ impl<'a> Caller<'a> {
         }
     }
 
-    async fn read(&self, query: Query, age: Age) -> Result<Answer, Fault> {
+    fn readable_hosts(&self, age: Age) -> Result<Vec<NodeId>, Fault> {
         let me = self.stores.env.me();
-        let hosts = if age != Age::Local {
-            self.hosts()
+        if age != Age::Local {
+            Ok(self.hosts())
         } else if self.app.table.has_member(me) {
-            vec![me]
+            Ok(vec![me])
         } else {
             let message = "this node is no host of the store, and so has no local copy";
-            return Err(Fault::new(Code::NotFound, message));
-        };
+            Err(Fault::new(Code::NotFound, message))
+        }
+    }
 
+    async fn read(&self, query: Query, age: Age) -> Result<Answer, Fault> {
+        let hosts = self.readable_hosts(age)?;
         let after = self.shared.written.load(Ordering::Relaxed);
         let call = StoreCall::Read { query, age, after };
         call.check()?;
@@ -257,41 +220,67 @@ impl<'a> Caller<'a> {
         self.call(&call, &hosts).await
     }
 
-    async fn write(&self, write: Write) -> Result<StateCommitted, Fault> {
+    async fn write_one(&self, write: Write) -> Result<StateCommitted, Fault> {
         write.check()?;
-        let _place = self.shared.queue.enter(write.bytes())?;
+        let result = self.write(vec![write]).await.pop();
+        result.ok_or_else(unexpected)?
+    }
 
-        loop {
-            let id = self.stores.callers.next_id(self.floor().await?);
-            let call = StoreCall::Write(Write {
-                id,
-                ..write.clone()
-            });
-            let answered = self.attempt(&call, &self.hosts()).await;
-            let answered = answered.map_err(|failures| failures.into_fault(true))?;
-            let Answer::Written(index, outcome) = answered.answer else {
-                return Err(unexpected());
+    async fn write(&self, mut writes: Vec<Write>) -> Vec<Result<StateCommitted, Fault>> {
+        let _place = match self.shared.queue.enter(bytes_of(&writes)) {
+            Ok(place) => place,
+            Err(fault) => return vec![Err(fault); writes.len()],
+        };
+        let mut results = Vec::new();
+
+        while !writes.is_empty() {
+            let (outcomes, is_only_attempt) = match self.attempt_writes(&mut writes).await {
+                Ok(answered) => answered,
+                Err(fault) => {
+                    results.extend(writes.iter().map(|_| Err(fault.clone())));
+                    break;
+                }
             };
 
-            self.raise_floor(index);
-            match outcome {
-                WriteOutcome::Done { rev, sums } => {
-                    self.shared.written.fetch_max(index, Ordering::Relaxed);
-                    return Ok(StateCommitted::new(rev, sums));
-                }
-                WriteOutcome::Refused(fault) => {
-                    // A read after a failed condition must show what made it fail.
-                    self.shared.written.fetch_max(index, Ordering::Relaxed);
-                    return Err(fault);
-                }
-                WriteOutcome::Expired if answered.is_only_attempt => {}
-                WriteOutcome::Expired => {
-                    return Err(unknown(
-                        "the write's result is lost; it may have taken effect",
-                    ));
-                }
-            }
+            // All have one floor, so those that have expired come last. They get new ids.
+            let before = results.len();
+            results.extend(outcomes.into_iter().map_while(|outcome| match outcome {
+                WriteOutcome::Done { rev, sums } => Some(Ok(StateCommitted::new(rev, sums))),
+                WriteOutcome::Refused(fault) => Some(Err(fault)),
+                WriteOutcome::Expired if is_only_attempt => None,
+                WriteOutcome::Expired => Some(Err(unknown(
+                    "the write's result is lost; it may have taken effect",
+                ))),
+            }));
+            writes.drain(..results.len() - before);
         }
+        results
+    }
+
+    /// Gives `writes` new ids. Returns their outcomes, and whether no other attempt can have any.
+    async fn attempt_writes(
+        &self,
+        writes: &mut [Write],
+    ) -> Result<(Vec<WriteOutcome>, bool), Fault> {
+        let floor = self.floor().await?;
+        for write in &mut *writes {
+            write.id = self.stores.callers.next_id(floor);
+        }
+
+        let (call, hosts) = (StoreCall::Write(writes.to_vec()), self.hosts());
+        let answered = self.attempt(&call, &hosts).await;
+        let answered = answered.map_err(|failures| failures.into_fault(true))?;
+        let Answer::Written(index, outcomes) = answered.answer else {
+            return Err(unexpected());
+        };
+        if outcomes.len() != writes.len() {
+            return Err(unexpected());
+        }
+
+        self.raise_floor(index);
+        // Even a read after a failed condition must show what made it fail.
+        self.shared.written.fetch_max(index, Ordering::Relaxed);
+        Ok((outcomes, answered.is_only_attempt))
     }
 
     async fn floor(&self) -> Result<u64, Fault> {
@@ -343,6 +332,31 @@ impl<'a> Caller<'a> {
         });
         hosts
     }
+}
+
+fn write_of(params: StateCommit) -> Result<Write, Fault> {
+    let key = |name| EntryKey::in_bucket(params.bucket.as_deref(), name);
+    let change = |op| match op {
+        StateOp::Set { key: name, value } => Ok((key(name), Change::Set(value))),
+        StateOp::Delete { key: name } => Ok((key(name), Change::Delete)),
+        StateOp::DeletePrefix { key: name } => Ok((key(name), Change::DeletePrefix)),
+        StateOp::Add { key: name, value } => Ok((key(name), Change::Add(value))),
+        _ => Err(Fault::new(
+            Code::Unsupported,
+            "this node lacks that operation",
+        )),
+    };
+
+    let conditions = params.conditions.into_iter();
+    Ok(Write {
+        id: WriteId::default(),
+        conditions: conditions.map(|(name, rev)| (key(name), rev)).collect(),
+        changes: params
+            .ops
+            .into_iter()
+            .map(change)
+            .collect::<Result<_, _>>()?,
+    })
 }
 
 /// The start and the end of a peer id, which tell the hosts of one store apart.

@@ -73,6 +73,8 @@ pub(crate) enum Change {
     Set(Bytes),
     Delete,
     Add(i64),
+    /// Of all keys that begin with this one. It is the only change of its write.
+    DeletePrefix,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -149,11 +151,24 @@ impl Write {
         keys + self.value_lengths().sum::<usize>()
     }
 
-    /// Errors: `too_large`.
+    pub(crate) fn deleted_prefix(&self) -> Option<&EntryKey> {
+        match &self.changes[..] {
+            [(prefix, Change::DeletePrefix)] => Some(prefix),
+            _ => None,
+        }
+    }
+
+    /// Errors: `too_large`, or `bad_request`.
     pub(crate) fn check(&self) -> Result<(), Fault> {
         let count = self.conditions.len().max(self.changes.len());
         check_size("the keys of a call", count, CALL_KEYS_MAX)?;
         self.keys().try_for_each(EntryKey::check)?;
+
+        let has_prefix = (self.changes.iter()).any(|(_, it)| matches!(it, Change::DeletePrefix));
+        if has_prefix && self.deleted_prefix().is_none_or(|key| key.name.is_empty()) {
+            let message = "a deletion by prefix needs a prefix, and a commit of its own";
+            return Err(Fault::new(Code::BadRequest, message));
+        }
 
         let longest = self.value_lengths().max().unwrap_or(0);
         check_size("the bytes of a value", longest, VALUE_BYTES_MAX)?;
@@ -163,9 +178,25 @@ impl Write {
     fn value_lengths(&self) -> impl Iterator<Item = usize> {
         self.changes.iter().map(|(_, change)| match change {
             Change::Set(value) => value.len(),
-            Change::Delete | Change::Add(_) => 0,
+            Change::Delete | Change::Add(_) | Change::DeletePrefix => 0,
         })
     }
+}
+
+/// Errors: `too_large` or `bad_request`, also if together they exceed the limits of one call.
+pub(crate) fn check_writes(writes: &[Write]) -> Result<(), Fault> {
+    let count = |write: &Write| write.conditions.len().max(write.changes.len()).max(1);
+    check_size(
+        "the keys of a call",
+        writes.iter().map(count).sum(),
+        CALL_KEYS_MAX,
+    )?;
+    writes.iter().try_for_each(Write::check)?;
+    check_size("the bytes of a call", bytes_of(writes), CALL_BYTES_MAX)
+}
+
+pub(crate) fn bytes_of(writes: &[Write]) -> usize {
+    writes.iter().map(Write::bytes).sum()
 }
 
 impl StoreTotals {
@@ -181,10 +212,16 @@ impl StoreTotals {
         self.settings = Some(settings);
     }
 
-    fn replace(&mut self, key: &EntryKey, old: Option<&Bytes>, new: Option<&Bytes>) {
-        let size = |value: Option<&Bytes>| {
-            value.map_or(0, |value| {
-                (key.name.len() + value.len()) as u64 + ENTRY_OVERHEAD_BYTES
+    /// Whether no write of this generation has changed anything.
+    pub(crate) const fn is_unwritten(&self) -> bool {
+        self.rev.trailing_zeros() >= GENERATION_SHIFT
+    }
+
+    /// `old` and `new` are the lengths of the values.
+    pub(crate) fn replace(&mut self, key: &EntryKey, old: Option<usize>, new: Option<usize>) {
+        let size = |length: Option<usize>| {
+            length.map_or(0, |length| {
+                (key.name.len() + length) as u64 + ENTRY_OVERHEAD_BYTES
             })
         };
         let resized = |bytes: u64| (bytes + size(new)).saturating_sub(size(old));
@@ -250,6 +287,8 @@ pub(crate) fn decide(
         let new = match change {
             Change::Set(value) => Some(value.clone()),
             Change::Delete => None,
+            // It cannot fail, so the caller removes the keys, which may be millions.
+            Change::DeletePrefix => continue,
             Change::Add(amount) => {
                 let sum = match add(old.as_deref(), *amount) {
                     Ok(sum) => sum,
@@ -260,7 +299,9 @@ pub(crate) fn decide(
             }
         };
 
-        effect.totals.replace(key, old.as_ref(), new.as_ref());
+        effect
+            .totals
+            .replace(key, old.map(|old| old.len()), new.as_ref().map(Bytes::len));
         effect.values.insert(key.clone(), new);
     }
 

@@ -26,8 +26,8 @@ fn take(ask: Ask) {
         drop((call.right(), call.check()));
     }
 
-    if let Ask::Propose(write) | Ask::Call(_, StoreCall::Write(write)) = &ask {
-        apply(write);
+    if let Ask::Propose(writes) | Ask::Call(_, StoreCall::Write(writes)) = &ask {
+        writes.iter().for_each(apply);
     } else if let Ask::Raft(_, RaftAsk::Append(_, _, entries, _)) = ask {
         for entry in entries.into_iter().flat_map(Entry::try_from) {
             if let openraft::EntryPayload::Normal(proposal) = entry.payload {

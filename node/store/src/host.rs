@@ -8,7 +8,11 @@ use std::{
     time::Duration,
 };
 
-use openraft::{Instant as _, ReadPolicy, ServerState, async_runtime::watch::WatchReceiver as _};
+use futures::StreamExt;
+use openraft::{
+    Instant as _, ReadPolicy, ServerState, async_runtime::watch::WatchReceiver as _,
+    raft::WriteOption,
+};
 use opus_core::NodeId;
 use opus_ipc::message::{Code, Fault};
 use tokio::{
@@ -22,20 +26,22 @@ use crate::{
     command::{Command, Settings, Write, WriteOutcome},
     environment::{Environment, StoreLane, lock},
     freshness::Freshness,
-    raft::{self, LEADER_SILENCE_MAX, MemberNode, Proposal, Raft, Runtime},
+    peers::Peers,
+    raft::{self, CopyId, MemberNode, Proposal, Raft, Runtime},
     storage::{Disk, Log, Machine, ReadView, Summary},
     transport::{Links, Transport},
     trust::Trust,
     wire::{self, Age, Answer, Ask, Query, Reply, unavailable, unexpected, unknown},
 };
 
+mod elections;
 mod follower;
 mod recovery;
 mod survey;
 mod upkeep;
 
 /// Limit of one attempt. It exceeds a caller's patience, so that a slow write is not sent again.
-const ATTEMPT_TIME_MAX: Duration = Duration::from_secs(6);
+const ATTEMPT_TIME_MAX: Duration = Duration::from_millis(7_500);
 
 /// The application of a copy. `None` between the founding and the first spec.
 pub(crate) type AppWatch = watch::Receiver<Option<Arc<StoreApp>>>;
@@ -50,7 +56,8 @@ pub(crate) struct RunningCopy {
     backlog: Mutex<Backlog>,
     freshness: Mutex<Freshness>,
     /// When this copy last took a leader's message or gave a vote, or else when it started.
-    led_at: Mutex<Duration>,
+    /// `None`: that leader has closed its connections.
+    led_at: watch::Sender<Option<Duration>>,
     read_begun: Notify,
     round_confirmed: Notify,
     /// The snapshot that is arriving. Its pages take this lock in order.
@@ -75,7 +82,7 @@ impl RunningCopy {
         let raft = Runtime::scope(seed, Box::pin(raft)).await;
 
         Ok(Self {
-            led_at: Mutex::new(transport.env.now()),
+            led_at: watch::Sender::new(Some(transport.env.now())),
             raft: raft.map_err(io::Error::other)?,
             summary: machine.summary(),
             log,
@@ -104,40 +111,57 @@ impl RunningCopy {
         let waiting = self.raft.wait(Some(ATTEMPT_TIME_MAX));
         let elected = waiting.state(ServerState::Leader, "founding").await;
         elected.map_err(unavailable)?;
-        self.commit(&Command::Configure(settings)).await?;
+        self.commit(&[Command::Configure(settings)]).await?;
         self.disk().flush().await.map_err(unavailable)
     }
 
-    /// Passes a write to the leader.
-    pub(crate) async fn write(&self, write: Write) -> Reply {
+    /// Passes writes to the leader.
+    pub(crate) async fn write(&self, writes: Vec<Write>) -> Reply {
         self.require_trust()?;
         let leader = self.leader()?;
         if leader == self.env().me() {
-            return self.propose(write).await;
+            return self.propose(writes).await;
         }
 
-        let ask = Ask::Propose(write);
-        let reply = self.transport.request(leader, StoreLane::Calls, &ask);
-        self.under_one_leader(reply).await
+        let reply = self
+            .transport
+            .request(leader, StoreLane::Calls, &Ask::Propose(writes));
+        let written = async {
+            let answer = reply.await?;
+            // Such a copy answers reads when it is cut off, and they must show its node's writes.
+            let is_lax = self
+                .app()
+                .is_some_and(|app| app.table.staleness_ms.is_none());
+            if is_lax && let Answer::Written(index, _) = answer {
+                self.await_applied(index).await;
+            }
+            Ok(answer)
+        };
+        self.under_one_leader(written).await
     }
 
-    /// Appends a write, if this copy leads.
-    pub(crate) async fn propose(&self, write: Write) -> Reply {
-        if !self.is_leading() {
+    /// Appends writes in their order, if this copy leads.
+    pub(crate) async fn propose(&self, writes: Vec<Write>) -> Reply {
+        if !self.is_leading() || self.is_founder_alone() {
             return Err(no_majority());
         }
 
         let index = self.index();
-        if write.id.floor < index && write.id.is_expired_at(index) {
-            return Ok(Answer::Written(index, WriteOutcome::Expired));
+        if (writes.iter()).all(|write| write.id.floor < index && write.id.is_expired_at(index)) {
+            return Ok(Answer::Written(
+                index,
+                vec![WriteOutcome::Expired; writes.len()],
+            ));
         }
 
         let last = self.raft.metrics().borrow_watched().last_log_index;
-        if !lock(&self.backlog).admits(self.env().now(), index, last.unwrap_or(0)) {
+        let (now, round_trip) = (self.env().now(), self.round_trip());
+        if !lock(&self.backlog).admits(now, index, last.unwrap_or(0), round_trip) {
             let cause = "writes arrive faster than the other hosts receive them";
             return Err(Fault::new(Code::Busy, cause));
         }
-        self.commit(&Command::Write(write)).await
+        let commands: Vec<_> = writes.into_iter().map(Command::Write).collect();
+        self.commit(&commands).await
     }
 
     /// `turns` bounds the results that are in memory before their caller takes them.
@@ -158,7 +182,6 @@ impl RunningCopy {
                     let values = view.values(&keys)?;
                     values.map_or_else(Answer::Refused, Answer::Values)
                 }
-                Query::Keys { prefix, after } => Answer::Keys(view.keys(&prefix, after.as_ref())?),
                 Query::Secrets => Answer::Secrets(view.secrets()?),
             })
         });
@@ -241,13 +264,28 @@ impl RunningCopy {
         problem.map_or(Ok(()), |problem| Err(unavailable(problem)))
     }
 
-    fn voter_nodes(&self) -> Vec<NodeId> {
+    fn voters(&self) -> Vec<(CopyId, NodeId)> {
         let members = Arc::clone(&self.raft.metrics().borrow_watched().membership_config);
         let members = members.membership();
-        let nodes = members
-            .voter_ids()
-            .filter_map(|copy| members.get_node(&copy));
-        nodes.map(|node| node.0).collect()
+        let voters = members.voter_ids();
+        voters
+            .filter_map(|copy| Some((copy, members.get_node(&copy)?.0)))
+            .collect()
+    }
+
+    fn voter_nodes(&self) -> Vec<NodeId> {
+        self.voters().into_iter().map(|(_, node)| node).collect()
+    }
+
+    /// Whether the store is new, and most of its hosts have yet to vote.
+    fn is_founder_alone(&self) -> bool {
+        if !self.summary.borrow().totals.is_unwritten() {
+            return false;
+        }
+        self.app().is_some_and(|app| {
+            let voting = self.voter_nodes().into_iter();
+            2 * voting.filter(|&node| app.table.has_host(node)).count() <= app.table.hosts.len()
+        })
     }
 
     fn is_voter(&self) -> bool {
@@ -256,6 +294,7 @@ impl RunningCopy {
 
     /// Whether this copy leads, and a majority has answered it recently.
     fn is_leading(&self) -> bool {
+        let silence_max = Peers::leader_silence_max(self.round_trip());
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let is_alone = metrics.membership_config.membership().voter_ids().count() == 1;
@@ -263,7 +302,7 @@ impl RunningCopy {
 
         metrics.state == ServerState::Leader
             && self.transport.trust() == Trust::Full
-            && (is_alone || answered_at.is_some_and(|at| at.elapsed() < LEADER_SILENCE_MAX))
+            && (is_alone || answered_at.is_some_and(|at| at.elapsed() < silence_max))
     }
 
     /// The node of the leader, unless that has gone silent.
@@ -302,17 +341,25 @@ impl RunningCopy {
         }
     }
 
-    async fn commit(&self, command: &Command) -> Reply {
-        let written = self.raft.client_write(Proposal(wire::encode(command)));
-        // Even an entry that this copy has dropped may be committed by another.
-        let written = async { written.await.map_err(|_| unknown(no_majority().msg)) };
-        let written = self.under_one_leader(written).await?;
+    async fn commit(&self, commands: &[Command]) -> Reply {
+        let proposals: Vec<_> = commands.iter().map(wire::encode).map(Proposal).collect();
+        let written = async {
+            let results = self
+                .raft
+                .client_write_many(proposals, WriteOption::default());
+            let mut results = results.await.ok()?;
+            let (mut index, mut outcomes) = (0, Vec::new());
+            while let Some(result) = results.next().await {
+                let written = result.ok()?.ok()?;
+                index = written.log_id.index;
+                outcomes.extend(written.response);
+            }
+            Some(Answer::Written(index, outcomes))
+        };
 
-        let index = written.log_id.index;
-        Ok(match written.data {
-            Some(outcome) => Answer::Written(index, outcome),
-            None => Answer::Index(index),
-        })
+        // Even an entry that this copy has dropped may be committed by another.
+        let written = async { written.await.ok_or_else(|| unknown(no_majority().msg)) };
+        self.under_one_leader(written).await
     }
 
     async fn await_applied(&self, index: u64) {

@@ -55,7 +55,7 @@ struct KeeperTask {
 }
 
 impl Keeper {
-    /// Without `app`, the copy is that of a founder.
+    /// Without `app`, or with its version 0, no spec names the copy yet.
     pub(crate) fn start(
         env: Arc<dyn Environment>,
         store: StoreId,
@@ -131,7 +131,12 @@ impl KeeperTask {
         self.keep_running().await;
 
         // Each attempt at a restore has another group, so their files would fill the disk.
-        if self.app.borrow().is_none() && self.is_loaded.load(Ordering::Relaxed) {
+        let is_staged = self
+            .app
+            .borrow()
+            .as_ref()
+            .is_none_or(|app| app.version == 0);
+        if is_staged && self.is_loaded.load(Ordering::Relaxed) {
             let (env, store) = (Arc::clone(&self.env), self.store);
             if let Err(error) = blocking(&*self.env, move || env.delete_file(store)).await {
                 let warning = format!("cannot delete the file of an abandoned restore: {error}");
@@ -169,11 +174,21 @@ impl KeeperTask {
         let disk = self.open().await?;
         self.has_shrunk = false;
 
-        let result = Box::pin(self.run_on(&disk)).await;
+        let mut was_receiving = false;
+        let result = Box::pin(self.run_on(&disk, &mut was_receiving)).await;
         let result = result.map_err(|error| disk.failure().unwrap_or(error));
+
+        // A snapshot that has no room beside the earlier rows takes their place. It is later.
+        let is_full = |error: &io::Error| error.kind() == io::ErrorKind::QuotaExceeded;
+        let is_replaced = was_receiving && result.as_ref().is_err_and(is_full);
+        let (env, store) = (Arc::clone(&self.env), self.store);
         let closed = blocking(&*self.env, move || {
             disk.close();
-            Ok(())
+            if is_replaced {
+                env.delete_file(store)
+            } else {
+                Ok(())
+            }
         });
         result.and(closed.await)
     }
@@ -216,7 +231,7 @@ impl KeeperTask {
         opened.await
     }
 
-    async fn run_on(&self, disk: &Arc<Disk>) -> io::Result<()> {
+    async fn run_on(&self, disk: &Arc<Disk>, was_receiving: &mut bool) -> io::Result<()> {
         let panicked = |_| io::Error::other("it has caused a panic");
         let host = RunningCopy::start(Arc::clone(&self.env), self.store, disk, self.app.clone());
         let host = AssertUnwindSafe(host).catch_unwind().await;
@@ -233,6 +248,7 @@ impl KeeperTask {
             }
         };
 
+        *was_receiving = host.is_receiving();
         self.state.send_modify(|state| state.host = None);
         host.stop().await;
         result

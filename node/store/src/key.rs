@@ -7,6 +7,9 @@
 //! | 2 | a secret's name | revision and bytes |
 //! | 3 | length of the bucket, bucket, key | revision and bytes |
 
+use std::ops::Bound;
+
+use bytes::Bytes;
 use opus_ipc::message::{
     Code, Fault,
     state::{BUCKET_BYTES_MAX, KEY_BYTES_MAX},
@@ -28,6 +31,68 @@ pub(crate) struct EntryKey {
     pub(crate) bucket: Option<String>,
     #[serde(rename = "k")]
     pub(crate) name: String,
+}
+
+/// The rows between two others.
+#[derive(Clone, Debug)]
+pub(crate) struct RowRange {
+    first: Bound<Bytes>,
+    end: Bytes,
+    /// Whether a reader needs more than the keys.
+    pub(crate) has_values: bool,
+}
+
+impl RowRange {
+    pub(crate) fn all() -> Self {
+        Self {
+            first: Bound::Unbounded,
+            end: Bytes::from_static(&[u8::MAX]),
+            has_values: true,
+        }
+    }
+
+    /// All secrets and keys.
+    pub(crate) fn entries() -> Self {
+        Self {
+            first: Bound::Included(Bytes::from_static(&[SECRET_ROW])),
+            ..Self::all()
+        }
+    }
+
+    /// The keys that begin with `prefix`, and follow `after`.
+    pub(crate) fn of(prefix: &EntryKey, after: Option<&EntryKey>) -> Self {
+        let row = prefix.row();
+        // No text has this byte.
+        let end = [&row[..], &[u8::MAX]].concat().into();
+        let range = Self {
+            first: Bound::Included(row.into()),
+            end,
+            has_values: true,
+        };
+        range.after(&after.map(EntryKey::row).unwrap_or_default())
+    }
+
+    /// The part that follows `row`.
+    pub(crate) fn after(&self, row: &[u8]) -> Self {
+        let mut rest = self.clone();
+        if *row >= *self.end {
+            rest.first = Bound::Included(self.end.clone());
+        } else if self.contains(row) {
+            rest.first = Bound::Excluded(Bytes::copy_from_slice(row));
+        }
+        rest
+    }
+
+    pub(crate) fn contains(&self, row: &[u8]) -> bool {
+        std::ops::RangeBounds::<[u8]>::contains(&self.bounds(), row)
+    }
+
+    pub(crate) fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
+        (
+            self.first.as_ref().map(|row| &row[..]),
+            Bound::Excluded(&self.end),
+        )
+    }
 }
 
 impl EntryKey {
@@ -108,5 +173,20 @@ mod tests {
         assert!(!keys[1].row().starts_with(&key("a", "").row()));
         assert_eq!(key("", "x"), key("default", "x"));
         assert_eq!(EntryKey::from_row(&[ENTRY_ROW, 9, b'a']), None);
+    }
+
+    #[test]
+    fn range_has_the_keys_of_its_prefix_after_a_key() {
+        let key = |name: &str| EntryKey::in_bucket(None, name.to_owned());
+        for (after, expected) in [
+            ("", &["b", "bb", "b\u{10ffff}"][..]),
+            ("b", &["bb", "b\u{10ffff}"]),
+            ("d", &[]),
+        ] {
+            let range = RowRange::of(&key("b"), Some(&key(after)));
+            let mut names = vec!["a", "b", "bb", "b\u{10ffff}", "c"];
+            names.retain(|name| range.contains(&key(name).row()));
+            assert_eq!(names, expected);
+        }
     }
 }

@@ -20,7 +20,6 @@ mod caller;
 mod command;
 mod compaction;
 mod environment;
-mod exports;
 mod freshness;
 pub mod fuzz;
 mod host;
@@ -29,6 +28,7 @@ mod key;
 mod members;
 mod peers;
 mod raft;
+mod ranges;
 mod spares;
 mod storage;
 mod stores;
@@ -40,6 +40,7 @@ pub use self::{
     app::{StoreApp, StoreId},
     caller::Caller,
     environment::{Environment, LinkError, StoreFile, StoreLane},
+    storage::stopped::{RestoredCopy, StoppedExport},
     stores::{ReadTurns, Stores},
     wire::MESSAGE_BYTES_MAX,
 };

@@ -14,6 +14,10 @@ use crate::{raft::CopyId, wire::Stamp};
 
 /// A member that was silent for this long counts as down: four heartbeats.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// Between near hosts, a leader may be silent for this long. That outlasts a pause of 1.3 s.
+const LEADER_SILENCE_MIN: Duration = Duration::from_millis(2_300);
+/// Timeouts grow with round trips up to this one.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 /// Nodes that are remembered. Overflow: the longest silent one is forgotten.
 const PEERS_MAX: usize = 64;
 
@@ -25,6 +29,8 @@ struct HeardPeer {
     copy: CopyId,
     stamp: Option<Stamp>,
     heard_at: Duration,
+    /// The last two. One alone may include a dial or a pause.
+    round_trips: [Duration; 2],
 }
 
 impl Peers {
@@ -41,6 +47,11 @@ impl Peers {
             copy,
             stamp: highest.max(stamp),
             heard_at: now,
+            round_trips: self
+                .0
+                .get(&node)
+                .map(|it| it.round_trips)
+                .unwrap_or_default(),
         };
         self.0.insert(node, peer);
 
@@ -54,6 +65,26 @@ impl Peers {
             Some((highest, stamp)) if is_outdated(stamp, highest) => Err(highest),
             Some(_) | None => Ok(()),
         }
+    }
+
+    /// Records the time of a request that `node` answers at once.
+    pub(crate) fn time(&mut self, node: NodeId, round_trip: Duration) {
+        if let Some(peer) = self.0.get_mut(&node) {
+            peer.round_trips = [peer.round_trips[1], round_trip.min(ROUND_TRIP_MAX)];
+        }
+    }
+
+    /// That of the farthest among `nodes`.
+    pub(crate) fn round_trip(&self, nodes: &[NodeId]) -> Duration {
+        let peers = nodes.iter().filter_map(|node| self.0.get(node));
+        let trips = peers.map(|peer| peer.round_trips[0].min(peer.round_trips[1]));
+        trips.max().unwrap_or_default()
+    }
+
+    /// After this time without a majority, a leader may have a successor, and takes no writes.
+    /// Followers stay loyal for as long. A heartbeat waits for the reply to the previous one.
+    pub(crate) fn leader_silence_max(round_trip: Duration) -> Duration {
+        LEADER_SILENCE_MIN + 2 * round_trip
     }
 
     pub(crate) fn stamp(&self, node: NodeId, copy: CopyId) -> Option<Stamp> {

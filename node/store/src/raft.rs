@@ -6,7 +6,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt, io,
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -26,10 +25,9 @@ use crate::{
 
 /// Two followers then cost an idle leader less than 1 kB/s, with all headers.
 const HEARTBEAT_MS: u64 = 700;
-/// A leader that no majority has answered for this long may have a successor, and takes no writes.
-/// Followers stay loyal for as long. That outlasts a pause of 1.3 s, or round trips of 1.1 s.
-const LEASE_MS: u64 = 2_300;
-pub(crate) const LEADER_SILENCE_MAX: Duration = Duration::from_millis(LEASE_MS);
+/// openraft's lease is fixed, and must cover the longest round trips. A copy ends it earlier, after
+/// [`crate::peers::Peers::leader_silence_max`].
+const LEASE_MS: u64 = 6_300;
 
 openraft::declare_raft_types!(
     pub(crate) Types:
@@ -79,7 +77,7 @@ pub(crate) struct EntryForm(LogIdForm, Option<Bytes>, Option<MembershipForm>);
 pub(crate) fn config(may_lead: bool) -> Config {
     Config {
         heartbeat_interval: HEARTBEAT_MS,
-        // openraft waits this long again after the lease, so `host::upkeep` stands earlier.
+        // `host::elections` stands earlier.
         election_timeout_min: LEASE_MS - 300,
         election_timeout_max: LEASE_MS,
         enable_elect: may_lead,
@@ -119,6 +117,12 @@ impl Default for MemberNode {
 impl LogIdForm {
     pub(crate) const fn index(self) -> u64 {
         self.2
+    }
+}
+
+impl MembershipForm {
+    pub(crate) fn alone(copy: CopyId, node: NodeId) -> Self {
+        Self(vec![[copy].into()], vec![(copy, node)])
     }
 }
 

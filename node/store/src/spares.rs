@@ -100,13 +100,19 @@ async fn open(env: Arc<dyn Environment>, search: SpareSearch) -> Result<Arc<Disk
     } = search;
     let owner = Arc::clone(&env);
     let find = move || {
-        let mut files = owner.open_spares(store.overlay);
-        files.retain(|(id, _)| *id == store || !is_host);
-        files.sort_by_key(|(id, _)| *id != store);
+        let spares = || {
+            let mut files = owner.open_spares(store.overlay);
+            files.retain(|(id, _)| *id == store || !is_host);
+            files.sort_by_key(|(id, _)| *id != store);
+            files
+        };
 
         let mut failure = io::Error::other("it has no file with data");
-        for (id, file) in files {
-            let disk = Disk::open(Arc::clone(&owner), file);
+        for ((id, file), (_, again)) in spares().into_iter().zip(spares()) {
+            let disk = match Disk::open(Arc::clone(&owner), file) {
+                Err(error) if is_damage(&error) => Disk::salvage(Arc::clone(&owner), again),
+                disk => disk,
+            };
             match disk.and_then(|disk| Ok((was_deployed(&ReadView::open(&disk)?), disk))) {
                 Ok((true, disk)) => return Ok(disk),
                 Ok(_) => {}

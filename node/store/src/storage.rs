@@ -6,7 +6,10 @@
 
 use std::{
     fmt, io,
-    sync::{Arc, Mutex, PoisonError, RwLock},
+    sync::{
+        Arc, Mutex, PoisonError, RwLock,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use opus_core::codec;
@@ -23,8 +26,8 @@ use self::{
 pub(crate) use self::{
     log::Log,
     machine::{Machine, SnapshotRows, Summary},
-    scan::{Row, Scan},
-    view::{ReadView, entry_of},
+    scan::{PAGE_ROWS_MAX, Row, Scan, ScanPage},
+    view::{ReadView, export_page, key_of, unpack},
 };
 use crate::{
     environment::{Environment, StoreFile, blocking, lock},
@@ -37,6 +40,7 @@ mod journal;
 mod log;
 mod machine;
 mod scan;
+pub(crate) mod stopped;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -64,10 +68,11 @@ const IDENTITY_ROW: &[u8] = b"identity";
 
 /// An open file.
 pub(crate) struct Disk {
-    env: Arc<dyn Environment>,
+    /// `None` while the node is stopped.
+    env: Option<Arc<dyn Environment>>,
     /// `None` once closed.
     database: RwLock<Option<Database>>,
-    id: CopyId,
+    id: AtomicU64,
     birth: Option<u64>,
     journal: Journal,
     scans: Scans,
@@ -99,9 +104,23 @@ enum Commit {
 impl Disk {
     /// Verifies all of `file`, or begins an empty one. Blocks. Errors: see [`is_damage`].
     pub(crate) fn open(env: Arc<dyn Environment>, file: StoreFile) -> io::Result<Arc<Self>> {
+        Self::open_as(env.random(), Some(env), file, true)
+    }
+
+    /// Opens a damaged file, for an export of what is left. Blocks.
+    pub(crate) fn salvage(env: Arc<dyn Environment>, file: StoreFile) -> io::Result<Arc<Self>> {
+        Self::open_as(env.random(), Some(env), file, false)
+    }
+
+    fn open_as(
+        new_id: CopyId,
+        env: Option<Arc<dyn Environment>>,
+        file: StoreFile,
+        is_verified: bool,
+    ) -> io::Result<Arc<Self>> {
         let database = Database::builder()
             .set_cache_size(CACHE_BYTES)
-            .set_check_integrity_on_open(true)
+            .set_check_integrity_on_open(is_verified)
             .create_with_backend(backend::Boxed(file.backend))
             .map_err(io_error)?;
 
@@ -116,9 +135,9 @@ impl Disk {
         }
 
         let is_new = stored.is_none();
-        let identity = stored.unwrap_or_else(|| Identity {
+        let identity = stored.unwrap_or(Identity {
             format: FORMAT,
-            id: env.random(),
+            id: new_id,
             birth: file.birth,
             syncs: 0,
             doubt: None,
@@ -129,7 +148,7 @@ impl Disk {
         let disk = Self {
             env,
             database: RwLock::new(Some(database)),
-            id: identity.id,
+            id: identity.id.into(),
             birth: file.birth,
             journal,
             scans: Scans::default(),
@@ -154,8 +173,15 @@ impl Disk {
         Ok(Arc::new(disk))
     }
 
-    pub(crate) const fn id(&self) -> CopyId {
-        self.id
+    pub(crate) fn id(&self) -> CopyId {
+        self.id.load(Ordering::Relaxed)
+    }
+
+    /// Makes this the oldest backup of the copy `id`. Blocks.
+    pub(crate) fn succeed(&self, id: CopyId) -> io::Result<()> {
+        let mut end = self.journal.lock();
+        self.id.store(id, Ordering::Relaxed);
+        self.doubt_at(&mut end, Some(Doubt::Restored), 0)
     }
 
     pub(crate) fn doubt(&self) -> Option<Doubt> {
@@ -164,10 +190,13 @@ impl Disk {
 
     /// Stores `doubt`. `seen`: the most syncs that a peer has seen of this copy. Blocks.
     pub(crate) fn set_doubt(&self, doubt: Option<Doubt>, seen: u64) -> io::Result<()> {
-        let mut end = self.journal.lock();
+        self.doubt_at(&mut self.journal.lock(), doubt, seen)
+    }
+
+    fn doubt_at(&self, end: &mut JournalEnd, doubt: Option<Doubt>, seen: u64) -> io::Result<()> {
         *lock(&self.doubt) = doubt;
         let number = self.journal.next_number().max(seen);
-        self.checkpoint(&mut end, number.saturating_add(SYNCS_SKIPPED), |_| Ok(()))
+        self.checkpoint(end, number.saturating_add(SYNCS_SKIPPED), |_| Ok(()))
     }
 
     /// Grows with each change that the disk has confirmed, in the life of the file.
@@ -177,6 +206,11 @@ impl Disk {
 
     pub(crate) fn failure(&self) -> Option<io::Error> {
         lock(&self.failure).as_ref().map(duplicate)
+    }
+
+    /// Stops the copy.
+    pub(crate) fn fail(&self, error: &io::Error) {
+        lock(&self.failure).get_or_insert_with(|| duplicate(error));
     }
 
     /// Makes all changes so far durable.
@@ -218,12 +252,9 @@ impl Disk {
         job: impl FnOnce(&Arc<Self>) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let disk = Arc::clone(self);
-        let result = blocking(&*self.env, move || job(&disk)).await;
-
-        if let Err(error) = &result {
-            lock(&self.failure).get_or_insert_with(|| duplicate(error));
-        }
-        result
+        let env = self.env.as_deref().ok_or_else(closed)?;
+        let result = blocking(env, move || job(&disk)).await;
+        result.inspect_err(|error| self.fail(error))
     }
 
     fn begin_read(&self) -> io::Result<ReadTransaction> {
@@ -267,7 +298,7 @@ impl Disk {
     ) -> io::Result<T> {
         let identity = Identity {
             format: FORMAT,
-            id: self.id,
+            id: self.id(),
             birth: self.birth,
             syncs: number,
             doubt: self.doubt(),
@@ -283,7 +314,7 @@ impl Disk {
             writing.commit().map(|()| result).map_err(io_error)
         })?;
 
-        self.journal.restart(end, self.id, number);
+        self.journal.restart(end, self.id(), number);
         Ok(result)
     }
 
@@ -295,7 +326,7 @@ impl Disk {
 
 impl fmt::Debug for Disk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the file of copy {:x}", self.id)
+        write!(f, "the file of copy {:x}", self.id())
     }
 }
 

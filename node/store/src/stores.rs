@@ -18,13 +18,14 @@ use tokio::sync::{Semaphore, watch};
 use crate::{
     app::{StoreApp, StoreId},
     caller::{CallQueue, Caller, Callers},
+    command::{bytes_of, check_writes},
     environment::{Environment, lock},
-    exports::Exports,
     host::RunningCopy,
     keeper::{CopyState, Keeper},
+    ranges::{Ranges, Reader},
     spares::{SpareSearch, Spares},
-    storage::{Disk, Scan},
-    wire::{self, Age, Answer, Ask, Reply, Request, StoreCall, unavailable},
+    storage::Disk,
+    wire::{self, Age, Answer, Ask, Range, Reply, Request, StoreCall, unavailable},
 };
 
 /// A founded group waits this long for its next entries, or for its spec.
@@ -38,9 +39,9 @@ pub struct Stores {
     pub(crate) callers: Callers,
     apps: Mutex<BTreeMap<OverlayId, Arc<StoreApp>>>,
     copies: Mutex<BTreeMap<StoreId, Keeper>>,
-    /// The groups that this node has founded and no spec names yet, with their last use.
-    founded: Mutex<BTreeMap<StoreId, Duration>>,
-    exports: Exports,
+    /// The groups that no spec names yet.
+    founded: Mutex<BTreeMap<StoreId, founding::FoundedGroup>>,
+    ranges: Ranges,
     spares: Spares,
     /// The calls of other nodes.
     queue: CallQueue,
@@ -65,7 +66,7 @@ impl Stores {
             apps: Mutex::default(),
             copies: Mutex::default(),
             founded: Mutex::default(),
-            exports: Exports::default(),
+            ranges: Ranges::default(),
             spares: Spares::default(),
             local_reads: ReadTurns::default(),
             queue: CallQueue::default(),
@@ -83,8 +84,8 @@ impl Stores {
             .collect();
 
         let mut founded = lock(&self.founded);
-        founded.retain(|store, used_at| {
-            !wanted.contains_key(store) && now.saturating_sub(*used_at) < FOUNDING_PAUSE_MAX
+        founded.retain(|store, group| {
+            !wanted.contains_key(store) && now.saturating_sub(group.used_at) < FOUNDING_PAUSE_MAX
         });
 
         let mut copies = lock(&self.copies);
@@ -95,12 +96,16 @@ impl Stores {
         }
         for (store, keeper) in copies.iter() {
             if !wanted.contains_key(store) && !founded.contains_key(store) {
+                // No spec can follow before all hosts vote.
+                if !keeper.state().borrow().is_whole() {
+                    keeper.mark_loaded();
+                }
                 keeper.stop();
             }
         }
         drop((founded, copies));
 
-        self.exports.expire(now);
+        self.ranges.expire(now);
         self.spares.expire(now);
         self.callers.retain(|store| {
             apps.get(&store.overlay)
@@ -143,6 +148,17 @@ impl Stores {
             .is_ok_and(|state| state.borrow().is_whole())
     }
 
+    /// Tells that `peer` has no connection any more, so that no copy waits for it as a leader.
+    pub fn on_closed(&self, peer: NodeId) {
+        for host in self
+            .running()
+            .into_iter()
+            .flat_map(|store| self.host(store))
+        {
+            host.on_closed(peer);
+        }
+    }
+
     /// Makes calls for a local program, whose right the node has checked.
     pub fn caller(&self, app: Arc<StoreApp>, permit: Option<Permit>) -> Caller<'_> {
         Caller::new(self, app, permit)
@@ -168,33 +184,38 @@ impl Stores {
         call: StoreCall,
         turns: &ReadTurns,
     ) -> Reply {
+        let reader = Reader {
+            overlay: store.overlay,
+            node: origin,
+        };
         match call {
             StoreCall::Position => {
                 let host = self.host(store)?;
                 host.await_fresh(Age::Within(None), 0).await?;
                 Ok(Answer::Index(host.index()))
             }
-            StoreCall::Write(write) => self.host(store)?.write(write).await,
+            StoreCall::Write(writes) => self.host(store)?.write(writes).await,
             StoreCall::Read { query, age, after } => {
                 self.host(store)?.read(query, age, after, &turns.0).await
             }
             StoreCall::Survey => Ok(Answer::Survey(Box::new(
                 self.host(store)?.best_survey().await?,
             ))),
-            StoreCall::Export {
-                cursor: Some(cursor),
-                ..
-            } => {
-                self.exports
-                    .resume(&*self.env, store.overlay, origin, cursor)
-                    .await
+            StoreCall::Range { range, age, after } => {
+                let disk = match range {
+                    Range::Export if age == Age::Local => self.disk_for_export(store).await?,
+                    Range::Export | Range::Keys { .. } => {
+                        let host = self.host(store)?;
+                        host.await_fresh(age, after).await?;
+                        Arc::clone(host.disk())
+                    }
+                };
+                let _turn = turns.0.acquire().await.map_err(unavailable)?;
+                self.ranges.begin(&*self.env, reader, &disk, range).await
             }
-            StoreCall::Export { age, cursor: None } => {
-                let disk = self.disk_for_export(store, age).await?;
-                let scan = disk.run(Scan::open).await.map_err(unavailable)?;
-                self.exports
-                    .begin(&*self.env, store.overlay, origin, Arc::new(scan))
-                    .await
+            StoreCall::Page { cursor, number } => {
+                let _turn = turns.0.acquire().await.map_err(unavailable)?;
+                self.ranges.resume(&*self.env, reader, cursor, number).await
             }
         }
     }
@@ -212,12 +233,13 @@ impl Stores {
             Ask::Standing => member()?.standing().await.map(Answer::Standing),
             Ask::ReadIndex => member()?.read_index().await.map(Answer::Index),
             Ask::Survey => Ok(Answer::Survey(Box::new(member()?.survey().await))),
-            Ask::Propose(write) => {
+            Ask::Propose(writes) => {
                 let host = member()?;
-                write.check()?;
-                let _place = self.queue.enter(write.bytes())?;
-                host.propose(write).await
+                check_writes(&writes)?;
+                let _place = self.queue.enter(bytes_of(&writes))?;
+                host.propose(writes).await
             }
+            Ask::Join(permit, staged) => self.join(peer, store, &permit, *staged).await,
             Ask::Call(permit, call) => {
                 self.authorize(peer, store, permit.as_ref(), &call)?;
                 call.check()?;
@@ -256,10 +278,10 @@ impl Stores {
         Ok(())
     }
 
-    async fn disk_for_export(&self, store: StoreId, age: Age) -> Result<Arc<Disk>, Fault> {
+    async fn disk_for_export(&self, store: StoreId) -> Result<Arc<Disk>, Fault> {
         let host = self.host(store);
         let has_data = host.as_ref().is_ok_and(|host| host.has_data());
-        if age == Age::Local && !has_data && !self.is_starting(store) {
+        if !has_data && !self.is_starting(store) {
             let app = self.app(store.overlay);
             let mut running = self.running();
             running.retain(|&copy| self.host(copy).is_ok());
@@ -273,7 +295,7 @@ impl Stores {
         }
 
         let host = host?;
-        host.await_fresh(age, 0).await?;
+        host.await_fresh(Age::Local, 0).await?;
         Ok(Arc::clone(host.disk()))
     }
 
@@ -282,7 +304,7 @@ impl Stores {
             .is_ok_and(|state| state.borrow().is_starting())
     }
 
-    fn host(&self, store: StoreId) -> Result<Arc<RunningCopy>, Fault> {
+    pub(crate) fn host(&self, store: StoreId) -> Result<Arc<RunningCopy>, Fault> {
         self.state_of(store)?.borrow().host()
     }
 

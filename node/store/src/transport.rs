@@ -30,7 +30,7 @@ use crate::{
     environment::{Environment, LinkError, StoreLane, lock},
     peers::{Peers, is_outdated},
     raft::{CopyId, MemberNode, Types, Vote},
-    storage::{Disk, Scan, SnapshotRows},
+    storage::{Disk, PAGE_ROWS_MAX, Scan, ScanPage, SnapshotRows},
     trust::{Doubt, Trust},
     wire::{self, Answer, Ask, Header, RaftAnswer, RaftAsk, Reply, Stamp, unavailable, unknown},
 };
@@ -169,6 +169,11 @@ impl Transport {
         lock(&self.peers).hear(self.env.now(), node, copy, stamp)
     }
 
+    /// See [`Peers::time`].
+    pub(crate) fn time(&self, node: NodeId, sent_at: Duration) {
+        lock(&self.peers).time(node, self.env.now().saturating_sub(sent_at));
+    }
+
     fn check_own(&self, seen: Option<Stamp>) {
         if let Some(seen) = seen.filter(|&seen| is_outdated(self.opened_with, seen)) {
             self.change_trust(Trust::Full, Trust::Doubted(Doubt::Restored));
@@ -214,11 +219,15 @@ impl MemberLink {
         let seen = lock(&transport.peers).stamp(node, copy);
         let header = Header(transport.disk.id(), copy, transport.stamp(), seen);
         let reply = transport.request(node, lane, &Ask::Raft(header, ask));
+        let sent_at = (lane == StoreLane::Urgent).then(|| transport.env.now());
 
         Box::pin(async move {
             let answer = reply.await.map_err(unreachable)?;
             if let Answer::Raft(stamp, answer) = answer {
                 let heard = transport.hear(node, copy, Some(stamp));
+                if let Some(sent_at) = sent_at {
+                    transport.time(node, sent_at);
+                }
                 return heard.map(|()| answer).map_err(|_| misfit());
             }
 
@@ -296,7 +305,12 @@ impl MemberLink {
 
         for number in 0.. {
             let source = Arc::clone(&scan);
-            let page = scan.disk.run(move |_| source.page(&after)).await;
+            let page = scan.disk.run(move |_| {
+                let page = source.page(&after, PAGE_ROWS_MAX)?;
+                source.release(after);
+                page.iter().try_for_each(ScanPage::verify).map(|()| page)
+            });
+            let page = page.await;
             let page = page.map_err(unavailable).flatten().map_err(unreachable)?;
             let (rows, is_last) = (page.rows, page.next.is_none());
             after = page.next.unwrap_or_default();

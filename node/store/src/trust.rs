@@ -11,7 +11,7 @@ use opus_apps::StateTable;
 use opus_core::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::raft::{LogId, LogIdForm, Vote, VoteForm};
+use crate::raft::{CopyId, LogId, LogIdForm, Vote, VoteForm};
 
 /// What a file records against itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ pub(crate) enum Trust {
 pub(crate) struct Standing {
     pub(crate) vote: Option<VoteForm>,
     pub(crate) last: Option<LogIdForm>,
-    pub(crate) voters: Vec<NodeId>,
+    pub(crate) voters: Vec<(CopyId, NodeId)>,
     /// Whether a majority has confirmed since the question that it leads.
     pub(crate) leads: bool,
 }
@@ -46,6 +46,25 @@ pub(crate) struct Standing {
 pub(crate) struct Floor {
     pub(crate) vote: Option<Vote>,
     pub(crate) last: Option<LogId>,
+}
+
+impl Standing {
+    /// The earlier copy of `node`, if that is one of two voters and `copy` is none.
+    pub(crate) fn lost_voter(&self, copy: CopyId, node: NodeId) -> Option<CopyId> {
+        let [one, other] = self.voters[..] else {
+            return None;
+        };
+        let mut own = [one, other].into_iter().filter(|voter| voter.1 == node);
+        let (earlier, _) = own.next()?;
+        (earlier != copy && own.next().is_none()).then_some(earlier)
+    }
+
+    /// Whether it leads, and exactly the hosts of `table` vote.
+    pub(crate) fn has_taken_over(&self, table: &StateTable) -> bool {
+        self.leads
+            && self.voters.len() == table.hosts.len()
+            && self.voters.iter().all(|(_, node)| table.has_host(*node))
+    }
 }
 
 impl Trust {
@@ -80,7 +99,11 @@ impl Trust {
 
 /// `answers` includes this copy's own. `None`: a host that may know more is missing.
 pub(crate) fn floor_of(table: &StateTable, answers: &BTreeMap<NodeId, Standing>) -> Option<Floor> {
-    let voters: BTreeSet<_> = answers.values().flat_map(|it| &it.voters).collect();
+    let voters: BTreeSet<_> = answers
+        .values()
+        .flat_map(|it| &it.voters)
+        .map(|(_, node)| node)
+        .collect();
     let mut needed =
         (table.members()).filter(|node| table.has_host(*node) || voters.contains(node));
     let leader = answers.values().find(|answer| answer.leads);
@@ -129,7 +152,7 @@ mod tests {
             let standing = Standing {
                 vote: None,
                 last: Some(entry(1, last).into()),
-                voters: vec![node(voter).0],
+                voters: vec![(1, node(voter).0)],
                 leads,
             };
             (node(index).0, standing)

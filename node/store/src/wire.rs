@@ -4,20 +4,20 @@
 //! nothing else.
 
 use bytes::Bytes;
-use opus_apps::{Permit, StateRight};
+use opus_apps::{Permit, StateRight, StateTable};
 use opus_core::{
     NodeId,
     codec::{self, Limits},
 };
 use opus_ipc::message::{
     Code, Fault,
-    state::{CALL_KEYS_MAX, StateKeys, StatePage, StateValues},
+    state::{CALL_KEYS_MAX, StateValues},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     app::StoreId,
-    command::{StoreTotals, Write, WriteOutcome},
+    command::{StoreTotals, Write, WriteOutcome, bytes_of, check_writes},
     key::{EntryKey, check_size},
     raft::{CopyId, EntryForm, LogIdForm, VoteForm},
     storage::{Row, Summary},
@@ -52,7 +52,7 @@ pub(crate) enum Ask {
     Hello,
     /// From a member to its leader.
     #[serde(rename = "w")]
-    Propose(Write),
+    Propose(Vec<Write>),
     #[serde(rename = "i")]
     ReadIndex,
     Survey,
@@ -67,6 +67,16 @@ pub(crate) enum Ask {
         generation: u64,
         bytes_max: u64,
     },
+    /// From a founder: the node should keep a copy of a group that no spec names yet.
+    Join(Permit, Box<StagedStore>),
+}
+
+/// The store that a restore will deploy.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct StagedStore {
+    pub(crate) name: String,
+    pub(crate) owner: NodeId,
+    pub(crate) table: StateTable,
 }
 
 /// The sender's copy, the recipient's, the sender's stamp, and the highest seen of the recipient.
@@ -117,7 +127,8 @@ pub(crate) enum RaftAsk {
 pub(crate) enum StoreCall {
     /// The index that the host has applied.
     Position,
-    Write(Write),
+    /// They apply in this order.
+    Write(Vec<Write>),
     /// `after`: an index that the result must include.
     Read {
         query: Query,
@@ -125,20 +136,35 @@ pub(crate) enum StoreCall {
         after: u64,
     },
     Survey,
-    /// Without a cursor, begins an export.
-    Export {
+    /// The first page of a range. `after`: as for a read.
+    Range {
+        range: Range,
         age: Age,
-        cursor: Option<ExportCursor>,
+        after: u64,
+    },
+    /// A later page. Its reader has had the pages before `cursor`.
+    Page {
+        cursor: RangeCursor,
+        number: u64,
+    },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Range {
+    /// All secrets and keys.
+    Export,
+    Keys {
+        prefix: EntryKey,
+        after: Option<EntryKey>,
+        has_values: bool,
+        /// Whether the reader will ask for later pages.
+        is_whole: bool,
     },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Query {
     Values(Vec<EntryKey>),
-    Keys {
-        prefix: EntryKey,
-        after: Option<EntryKey>,
-    },
     Secrets,
 }
 
@@ -151,12 +177,23 @@ pub(crate) enum Age {
     Local,
 }
 
-/// The position in an export.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ExportCursor {
+/// A page of a range that a host holds open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct RangeCursor {
     pub(crate) host: NodeId,
-    pub(crate) export: u64,
-    pub(crate) after: Bytes,
+    pub(crate) range: u64,
+    pub(crate) is_export: bool,
+    pub(crate) number: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct RangePage {
+    pub(crate) generation: u64,
+    pub(crate) rev: u64,
+    pub(crate) bytes_max: u64,
+    pub(crate) rows: Vec<Row>,
+    /// `None` at the last page.
+    pub(crate) next: Option<RangeCursor>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -175,13 +212,13 @@ pub(crate) enum Answer {
     Hello(CopyId, u64, u64, bool),
     #[serde(rename = "i")]
     Index(u64),
+    /// The index of the last write, and the outcome of each.
     #[serde(rename = "w")]
-    Written(u64, WriteOutcome),
+    Written(u64, Vec<WriteOutcome>),
     Values(StateValues),
-    Keys(StateKeys),
     Secrets(Vec<(String, Bytes)>),
     Survey(Box<Survey>),
-    Page(StatePage),
+    Page(RangePage),
     /// No other host would answer differently.
     Refused(Fault),
     Consent,
@@ -230,13 +267,16 @@ impl StoreCall {
     pub(crate) fn right(&self) -> StateRight {
         let has_secret = match self {
             Self::Position | Self::Survey => false,
-            Self::Write(write) => write.keys().any(EntryKey::is_secret),
+            Self::Write(writes) => writes.iter().flat_map(Write::keys).any(EntryKey::is_secret),
             Self::Read { query, .. } => match query {
                 Query::Values(keys) => keys.iter().any(EntryKey::is_secret),
-                Query::Keys { prefix, .. } => prefix.is_secret(),
                 Query::Secrets => true,
             },
-            Self::Export { .. } => true,
+            Self::Range { range, .. } => match range {
+                Range::Export => true,
+                Range::Keys { prefix, .. } => prefix.is_secret(),
+            },
+            Self::Page { cursor, .. } => cursor.is_export,
         };
 
         if has_secret {
@@ -251,25 +291,30 @@ impl StoreCall {
     /// Errors: `too_large`.
     pub(crate) fn check(&self) -> Result<(), Fault> {
         match self {
-            Self::Write(write) => write.check(),
-            Self::Read { query, .. } => match query {
-                Query::Values(keys) => {
-                    check_size("the keys of a call", keys.len(), CALL_KEYS_MAX)?;
-                    keys.iter().try_for_each(EntryKey::check)
-                }
-                Query::Keys { prefix, after } => {
-                    after.iter().chain([prefix]).try_for_each(EntryKey::check)
-                }
-                Query::Secrets => Ok(()),
-            },
-            Self::Position | Self::Survey | Self::Export { .. } => Ok(()),
+            Self::Write(writes) => check_writes(writes),
+            Self::Read {
+                query: Query::Values(keys),
+                ..
+            } => {
+                check_size("the keys of a call", keys.len(), CALL_KEYS_MAX)?;
+                keys.iter().try_for_each(EntryKey::check)
+            }
+            Self::Range {
+                range: Range::Keys { prefix, after, .. },
+                ..
+            } => after.iter().chain([prefix]).try_for_each(EntryKey::check),
+            Self::Position
+            | Self::Survey
+            | Self::Read { .. }
+            | Self::Range { .. }
+            | Self::Page { .. } => Ok(()),
         }
     }
 
     /// The size of a write's keys and values.
     pub(crate) fn bytes(&self) -> usize {
-        if let Self::Write(write) = self {
-            write.bytes()
+        if let Self::Write(writes) = self {
+            bytes_of(writes)
         } else {
             0
         }
@@ -311,11 +356,11 @@ mod tests {
         let bucket = "b".repeat(BUCKET_BYTES_MAX);
         let key = EntryKey::in_bucket(Some(&bucket), "k".repeat(KEY_BYTES_MAX));
         let value = Change::Set(vec![0; 3 << 10].into());
-        let call = StoreCall::Write(Write {
+        let call = StoreCall::Write(vec![Write {
             conditions: vec![(key.clone(), u64::MAX); CALL_KEYS_MAX],
             changes: vec![(key, value); CALL_KEYS_MAX],
             ..Write::default()
-        });
+        }]);
         assert_eq!((call.check(), call.bytes()), (Ok(()), 512 << 10));
 
         let store = StoreId {
@@ -336,14 +381,20 @@ mod tests {
         let calls = [
             read(Query::Secrets),
             read(Query::Values(vec![secret()])),
-            read(Query::Keys {
-                prefix: secret(),
-                after: None,
-            }),
-            StoreCall::Write(Write {
+            StoreCall::Range {
+                range: Range::Keys {
+                    prefix: secret(),
+                    after: None,
+                    has_values: false,
+                    is_whole: false,
+                },
+                age: Age::Local,
+                after: 0,
+            },
+            StoreCall::Write(vec![Write {
                 conditions: vec![(secret(), 1)],
                 ..Write::default()
-            }),
+            }]),
         ];
 
         for call in calls {

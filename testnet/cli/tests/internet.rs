@@ -210,6 +210,12 @@ fn damaged_store_is_replaced_or_named() {
 }
 
 #[test]
+#[ignore = "needs routers; only waits"]
+fn store_survives_its_operators() {
+    passes_beside_others("state-operators");
+}
+
+#[test]
 #[ignore = "needs routers, curl, openssl, pebble, dig; only waits"]
 fn visitors_reach_a_near_and_live_gateway() {
     passes_beside_others("site-gateways");

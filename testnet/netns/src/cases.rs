@@ -27,7 +27,7 @@ mod sessions;
 mod sites;
 pub(crate) mod soak;
 mod ssh;
-mod state;
+pub(crate) mod state;
 mod town;
 pub(crate) mod transfers;
 
@@ -135,6 +135,8 @@ cases! {
         "`status` names a full disk; the stores lose no write, and continue once there is room";
     "state-damaged", 60, state::disks::damaged,
         "a host replaces a damaged copy, and `status` names one that nobody can replace";
+    "state-operators", 60, state::operators::drawn,
+        "a store stays linearizable while hosts are copied, rolled back, wiped and restored";
     "state-etcd", 5, state::etcd::compare,
         "a store keeps up with etcd in speed, latency and recovery, and costs less when idle";
 
@@ -291,4 +293,10 @@ cases! {
         "with a line a second to 20 homes, a release build needs 6.5 ms of CPU time a second";
     "server-full", 75, town::server::full,
         "a server names the setting that turns members away, and they return once it is raised";
+}
+
+/// The number in an environment variable.
+fn number_in(variable: &str, default: u64) -> anyhow::Result<u64> {
+    let number = std::env::var(variable).map_or(Ok(default), |text| text.parse());
+    anyhow::Context::with_context(number, || format!("{variable} is no number"))
 }

@@ -131,6 +131,8 @@ pub async fn run_inside(options: &Options) -> anyhow::Result<ExitCode> {
         hang += conference::duration()?;
     } else if case.name == "send-faults" {
         hang += transfers::faults::duration()?;
+    } else if case.name == "state-operators" {
+        hang += crate::cases::state::operators::duration()?;
     }
     let result = tokio::time::timeout(hang, (case.run)(&mut bed, case.limit)).await;
     let result = result.unwrap_or_else(|_| Err(anyhow::anyhow!("the case hangs")));

@@ -2,9 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::future::join_all;
 use opus_ipc::message::{
     Code,
-    state::{StateCommit, StateGet, StateList, StateOp},
+    state::{StateCommit, StateEntry, StateGet, StateList, StateOp},
 };
 use tokio::time::sleep;
 
@@ -29,6 +30,14 @@ fn check_seeds(seeds: impl Iterator<Item = u64>) {
             Err(SeedFailure::NoRecovery(events)) => panic!("seed {seed}: no recovery\n{events}"),
         }
     }
+}
+
+fn seven() -> Vec<StateEntry> {
+    vec![StateEntry::new(
+        Some(String::new()),
+        "n".to_owned(),
+        "7".into(),
+    )]
 }
 
 async fn follower(world: &StoreWorld) -> u32 {
@@ -127,6 +136,128 @@ fn writes_resume_within_three_seconds_of_losing_the_leader() {
     let mut pauses: Vec<Duration> = (0..5).map(pause).collect();
     pauses.sort();
     assert!(pauses[2] < Duration::from_secs(3), "{pauses:?}");
+}
+
+#[test]
+fn writes_resume_within_a_second_and_a_half_of_closed_connections() {
+    for seed in 0..5 {
+        run(seed, 4, async |world| {
+            world.create(&HOSTS, Some(0), QUOTA).await;
+            let (leader, follower) = (world.leader().await.unwrap(), follower(&world).await);
+            world.add(follower, "n", 1).await.unwrap();
+
+            world.kill(leader);
+            let lost_at = world.elapsed();
+            assert_eq!(world.add(follower, "n", 1).await, Ok(2));
+            let pause = world.elapsed().saturating_sub(lost_at);
+            assert!(
+                pause < Duration::from_millis(1_500),
+                "seed {seed}: {pause:?}"
+            );
+        });
+    }
+}
+
+#[test]
+fn hosts_two_seconds_apart_elect_a_leader() {
+    run(1, 4, async |world| {
+        world.create(&HOSTS, Some(0), QUOTA).await;
+        let (leader, follower) = (world.leader().await.unwrap(), follower(&world).await);
+        world.set_links(Duration::from_secs(1), 0);
+        world.crash(leader);
+
+        sleep(MINUTE).await;
+        assert_eq!(world.add(follower, "n", 1).await, Ok(1));
+    });
+}
+
+#[test]
+fn wiped_voter_of_two_fetches_the_other_copy() {
+    for wiped in [1, 2] {
+        run(1, 3, async |world| {
+            world.create(&[1, 2], Some(0), QUOTA).await;
+            world.add(0, "n", 5).await.unwrap();
+
+            world.replace_file(wiped, None);
+            world.start(wiped);
+            sleep(Duration::from_secs(5)).await;
+            assert!(world.settle(MINUTE).await, "{world:?}");
+            assert_eq!(world.add(wiped, "n", 1).await, Ok(6));
+        });
+    }
+}
+
+#[test]
+fn host_of_any_staleness_answers_whenever_it_is_cut_off() {
+    for delay_ms in (0..200).step_by(10) {
+        run(1, 4, async |world| {
+            world.set_links(Duration::from_millis(20), 0);
+            world.create(&HOSTS, None, QUOTA).await;
+            let host = follower(&world).await;
+            let cut = async {
+                sleep(Duration::from_millis(delay_ms)).await;
+                world.isolate(host);
+            };
+
+            let (written, ()) = tokio::join!(world.add(host, "n", 1), cut);
+            let read = world.get(host, "n").await.unwrap();
+            assert!(written.is_err() || read.is_some(), "after {delay_ms} ms");
+        });
+    }
+}
+
+#[test]
+fn large_writes_pass_a_silent_host() {
+    run(1, 4, async |world| {
+        world.create(&HOSTS, Some(0), QUOTA).await;
+        world.add(0, "n", 1).await.unwrap();
+
+        for silent in HOSTS {
+            world.cut(0, silent);
+            join_all((0..8).map(|key| set_many(&world, key..key + 1, 250_000))).await;
+            world.heal();
+        }
+    });
+}
+
+#[test]
+fn restored_store_outlives_the_owners_node() {
+    run(1, 4, async |world| {
+        world.create(&HOSTS, Some(0), QUOTA).await;
+        let table = world.begin_restore(seven()).await.unwrap();
+        world.hand_over(&table, MINUTE).await.unwrap();
+        assert_eq!(
+            world.add(1, "n", 1).await,
+            Ok(1),
+            "the old generation serves"
+        );
+
+        // The hosts learn of the spec long after they have stopped waiting for it.
+        world.crash(0);
+        sleep(5 * MINUTE).await;
+        world.deploy(table);
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(world.add(1, "n", 1).await, Ok(8), "{world:?}");
+    });
+}
+
+#[test]
+fn lone_host_from_an_old_backup_yields_to_the_hosts_that_followed() {
+    run(1, 4, async |world| {
+        world.create(&[1], Some(0), QUOTA).await;
+        sleep(Duration::from_secs(1)).await;
+        let backup = world.file(1);
+        world.move_to(&HOSTS);
+        assert!(world.settle(MINUTE).await);
+        world.add(0, "n", 5).await.unwrap();
+
+        world.replace_file(1, backup);
+        sleep(Duration::from_secs(10)).await;
+        world.start(1);
+        sleep(Duration::from_secs(10)).await;
+        assert!(world.settle(MINUTE).await, "{world:?}");
+        assert_eq!(world.add(1, "n", 1).await, Ok(6));
+    });
 }
 
 #[test]
@@ -278,10 +409,11 @@ fn leader_outlasts_short_pauses_and_long_round_trips() {
             world.add(leader, "n", 1).await.unwrap();
         }
 
-        world.set_links(Duration::from_millis(500), 0);
+        world.set_links(Duration::from_millis(1_000), 0);
         for host in HOSTS {
             sleep(Duration::from_secs(10)).await;
             world.add(host, "n", 1).await.unwrap();
+            world.get(host, "n").await.unwrap();
         }
         world.set_links(Duration::ZERO, 0);
         sleep(Duration::from_secs(2)).await;
@@ -295,7 +427,7 @@ fn abandoned_restore_leaves_no_file() {
         world.create(&HOSTS, Some(0), QUOTA).await;
         let files_before = world.file_count(0);
 
-        world.begin_restore().await;
+        world.begin_restore(seven()).await.unwrap();
         assert_eq!(world.file_count(0), files_before + 1);
 
         sleep(3 * MINUTE).await;
@@ -383,5 +515,43 @@ fn pages_of_a_list_and_of_an_export_are_complete() {
             (&entries[0].bucket, &entries[0].value[..]),
             (&None, &b"swordfish"[..])
         );
+    });
+}
+
+#[test]
+fn distant_list_has_one_revision_and_takes_few_round_trips() {
+    run(1, 4, async |world| {
+        world.create(&HOSTS, Some(0), QUOTA).await;
+        for first in (0..3_000).step_by(100) {
+            set_many(&world, first..first + 100, 2_000).await;
+        }
+        world.set_links(Duration::from_millis(50), 0);
+
+        let mut params = StateList::new("");
+        (params.values, params.cursor) = (true, Some(bytes::Bytes::new()));
+        let (mut keys, mut pages, mut waited) = (0, 0, Duration::ZERO);
+        while params.cursor.is_some() {
+            let begun_at = world.elapsed();
+            let page = world.call(0, async |caller| caller.list(params.clone()).await);
+            let page = page.await.unwrap();
+            waited += world.elapsed().saturating_sub(begun_at);
+            assert!(page.values.iter().all(|it| it.value.len() == 2_000));
+            (keys, pages, params.cursor) = (keys + page.values.len(), pages + 1, page.next);
+
+            if pages == 1 {
+                let ops = vec![StateOp::DeletePrefix { key: "02".into() }];
+                let deleted = world.call(0, async |it| it.commit(StateCommit::new("", ops)).await);
+                deleted.await.unwrap();
+            }
+        }
+
+        assert!(keys == 3_000 && pages > 20, "{keys} in {pages}");
+        assert!(waited < Duration::from_millis(1_200), "{waited:?}");
+        assert_eq!(world.export(0).await.unwrap().len(), 2_000);
+        let view = world
+            .call(0, async |caller| Ok(caller.show().await))
+            .await
+            .unwrap();
+        assert_eq!((view.keys, view.bytes), (2_000, 2_000 * (5 + 2_000 + 64)));
     });
 }

@@ -3,6 +3,7 @@
 use std::{
     io,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use rand::{Rng, RngExt};
@@ -33,6 +34,10 @@ pub(crate) struct Supply {
     /// Writes and syncs until the power fails.
     pub(crate) fuse: Mutex<Option<u32>>,
     pub(crate) is_full: Mutex<bool>,
+    /// The most that a slow disk adds to a job.
+    pub(crate) delay_ms: Mutex<u64>,
+    /// How far the clock has jumped ahead of the timers, as after a sleep of the machine.
+    pub(crate) slept: Mutex<Duration>,
 }
 
 #[derive(Debug)]

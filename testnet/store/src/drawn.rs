@@ -1,5 +1,5 @@
-//! Clients at all nodes under drawn faults: power cuts, partitions, moves, and disks that are lost,
-//! full, copied or restored.
+//! Clients at all nodes under drawn faults: power cuts, partitions, moves, jumps of the clock,
+//! expulsions, exports, restores, and disks that are lost, full, slow, copied or rolled back.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ pub fn run_seed(seed: u64, staleness_ms: u64) -> Result<usize, SeedFailure> {
         let history = History::default();
         let end = world.elapsed() + DURATION;
         let clients = join_all((0..NODES).map(|node| run_client(&world, &history, node, end)));
-        tokio::join!(biased; clients, inject_faults(&world, end));
+        tokio::join!(biased; clients, inject_faults(&world, &history, end));
 
         world.set_links(Duration::from_millis(10), 0);
         let has_recovered = world.settle(RECOVERY_TIME).await && read_all(&world, &history).await;
@@ -92,14 +92,29 @@ async fn get(
     key: &str,
 ) -> Result<(i64, u64), Fault> {
     let begun_at = history.now();
-    let number = |stored: StateValue| {
-        let number = String::from_utf8_lossy(&stored.value).parse();
-        (number.expect("only numbers are written"), stored.rev)
-    };
+    let number = |stored: StateValue| (number_of(&stored.value), stored.rev);
 
     let (seen, rev) = world.get(node, key).await?.map_or((0, 0), number);
     history.record(key, begun_at, RecordedCall::Get { seen });
     Ok((seen, rev))
+}
+
+/// An export counts as a read of all keys.
+async fn export(world: &StoreWorld, history: &History, node: u32) {
+    let begun_at = history.now();
+    let Ok(entries) = world.export(node).await else {
+        return;
+    };
+    for key in KEYS {
+        let entry = entries.iter().find(|entry| entry.key == key);
+        let seen = entry.map_or(0, |entry| number_of(&entry.value));
+        history.record(key, begun_at, RecordedCall::Get { seen });
+    }
+}
+
+fn number_of(value: &[u8]) -> i64 {
+    let number = String::from_utf8_lossy(value).parse();
+    number.expect("only numbers are written")
 }
 
 async fn add(world: &StoreWorld, history: &History, node: u32, key: &str) {
@@ -138,14 +153,14 @@ async fn swap(world: &StoreWorld, history: &History, node: u32, key: &str) {
     history.record(key, begun_at, RecordedCall::Swap { old, new, has_won });
 }
 
-async fn inject_faults(world: &std::sync::Arc<StoreWorld>, end: Duration) {
+async fn inject_faults(world: &std::sync::Arc<StoreWorld>, history: &History, end: Duration) {
     while world.elapsed() < end {
         let hosts = world.hosts();
         let host = hosts[draw_index(world, hosts.len())];
         let backup = world.file(host);
         sleep(Duration::from_millis(world.draw(0..2_000))).await;
 
-        let kind = world.draw(0..13);
+        let kind = world.draw(0..19);
         world.note(format!("fault {kind} at {host} of {hosts:?}"));
         match kind {
             // A store survives the loss of a disk only while all others are intact.
@@ -171,6 +186,23 @@ async fn inject_faults(world: &std::sync::Arc<StoreWorld>, end: Duration) {
                 world.isolate(hosts[draw_index(world, hosts.len())]);
                 world.start(host);
             }
+            13 => *lock(&world.supply(host).delay_ms) = world.draw(50..1_500),
+            14 => *lock(&world.supply(host).slept) += Duration::from_secs(world.draw(1..7_200)),
+            15 => world.kill(world.leader().await.unwrap_or(host)),
+            // An expelled host is replaced.
+            16 => {
+                world.isolate(host);
+                let others = (0..NODES).filter(|&node| node != host);
+                world.move_to(&others.take(3).collect::<Vec<_>>());
+            }
+            17 => export(world, history, host).await,
+            // No spec follows, so it must not touch the store.
+            18 => {
+                if let Ok(table) = world.begin_restore(Vec::new()).await {
+                    let patience = Duration::from_millis(world.draw(0..3_000));
+                    world.hand_over(&table, patience).await.ok();
+                }
+            }
             _ => {
                 // The power fails in the middle of a commit.
                 let victim = world.leader().await.filter(|_| kind == 7).unwrap_or(host);
@@ -193,6 +225,7 @@ fn repair(world: &std::sync::Arc<StoreWorld>) {
     for node in 0..NODES {
         let supply = world.supply(node);
         (*lock(&supply.is_full), *lock(&supply.fuse)) = (false, None);
+        *lock(&supply.delay_ms) = 0;
         world.start(node);
     }
 }

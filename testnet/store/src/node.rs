@@ -58,7 +58,7 @@ impl Environment for NodeRun {
     }
 
     fn now(&self) -> Duration {
-        self.started_at.elapsed()
+        self.started_at.elapsed() + *lock(&self.supply.slept)
     }
 
     fn unix_s(&self) -> u64 {
@@ -85,7 +85,7 @@ impl Environment for NodeRun {
 
     /// The job runs a moment later, so that messages and other jobs may overtake it.
     fn run_blocking(&self, job: Box<dyn FnOnce() + Send>) {
-        let delay = Duration::from_millis(self.random() % 2);
+        let delay = Duration::from_millis(self.random() % (2 + *lock(&self.supply.delay_ms)));
         tokio::spawn(async move {
             if !delay.is_zero() {
                 sleep(delay).await;

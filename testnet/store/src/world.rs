@@ -128,6 +128,14 @@ impl StoreWorld {
         }
     }
 
+    /// Ends the process of a node, whose system then closes its connections.
+    pub fn kill(&self, index: u32) {
+        self.crash(index);
+        for stores in (0..self.node_count()).filter_map(|node| self.stores(node)) {
+            stores.on_closed(peer(index).0);
+        }
+    }
+
     /// Founds the store at node 0, and deploys it. Returns once all `hosts` vote.
     pub async fn create(&self, hosts: &[u32], staleness_ms: Option<u64>, bytes_max: u64) {
         let table = StateTable {
@@ -191,17 +199,9 @@ impl StoreWorld {
         let (Some(stores), Some(app)) = (self.stores(node), self.app_at(node)) else {
             return Err(Fault::new(Code::Unavailable, "the node is not ready"));
         };
-        let claim = PermitClaim {
-            node: peer(node).0,
-            role: StateRight::Own.role(),
-            serial: 1,
-            until_s: None,
-        };
-        let permit = Permit::sign(claim, &store_name(APP_NAME), "main", &OWNER_SECRET);
-
         let is_off = self.node(node).supply.is_off.clone();
         let result = is_off
-            .run_until_cancelled(call(stores.caller(app, Some(permit))))
+            .run_until_cancelled(call(stores.caller(app, Some(owners_permit(node)))))
             .await;
         result.unwrap_or_else(|| Err(Fault::new(Code::Deadline, "the node has crashed")))
     }
@@ -303,20 +303,60 @@ impl StoreWorld {
         lock(&self.node(node).files).copies.len()
     }
 
-    /// Founds the next generation at the owner's node, and loads a key. No spec follows.
-    pub async fn begin_restore(&self) {
-        let (app, stores) = (self.app(), self.stores(0).expect("the node runs"));
+    /// Founds the next generation at the owner's node, and loads `entries`. Returns its table.
+    pub async fn begin_restore(&self, entries: Vec<StateEntry>) -> Result<StateTable, Fault> {
+        let (app, stores) = (self.app(), self.owners_stores()?);
         let (overlay, mut table) = (app.id().overlay, app.table.clone());
         table.generation += 1;
-        table.group += 1;
-        stores.found(overlay, &table).await.expect("it is new");
+        table.group = self.draw(2..u64::MAX);
+        table.former = Vec::from_iter(Some(peer(0)).filter(|owner| !table.has_host(owner.0)));
 
+        stores.found(overlay, &table).await?;
+        let group = table.group;
+        stores.load(StoreId { overlay, group }, entries).await?;
+        Ok(table)
+    }
+
+    /// Waits until the hosts of a founded group have taken it over.
+    pub async fn hand_over(&self, table: &StateTable, patience: Duration) -> Result<(), Fault> {
+        let (app, deadline) = (self.app(), Instant::now() + patience);
         let store = StoreId {
-            overlay,
             group: table.group,
+            ..app.id()
         };
-        let entry = StateEntry::new(Some(String::new()), "k".to_owned(), "v".into());
-        stores.load(store, vec![entry]).await.expect("it fits");
+        loop {
+            let stores = self.owners_stores()?;
+            let result = stores.hand_over(store, APP_NAME.to_owned(), app.owner, owners_permit(0));
+            let result = result.await;
+            if result.is_ok() || Instant::now() >= deadline {
+                return result;
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    /// Deploys a spec with this table.
+    pub fn deploy(&self, table: StateTable) {
+        self.amend(|present| *present = table);
+    }
+
+    /// Returns all keys and secrets, as `node` exports them.
+    pub async fn export(&self, node: u32) -> Result<Vec<StateEntry>, Fault> {
+        let (mut entries, mut cursor) = (Vec::new(), None);
+        loop {
+            let page = self.call(node, async |caller| caller.export(None, cursor).await);
+            let page = page.await?;
+            entries.extend(page.entries);
+            cursor = page.next;
+            if cursor.is_none() {
+                return Ok(entries);
+            }
+        }
+    }
+
+    fn owners_stores(&self) -> Result<Arc<Stores>, Fault> {
+        let is_down = || Fault::new(Code::Unavailable, "the owner's node is down");
+        self.stores(0).ok_or_else(is_down)
     }
 
     fn amend(&self, change: impl FnOnce(&mut StateTable)) {
@@ -350,6 +390,16 @@ impl fmt::Debug for StoreWorld {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&lock(&self.notes).join("\n"))
     }
+}
+
+fn owners_permit(node: u32) -> Permit {
+    let claim = PermitClaim {
+        node: peer(node).0,
+        role: StateRight::Own.role(),
+        serial: 1,
+        until_s: None,
+    };
+    Permit::sign(claim, &store_name(APP_NAME), "main", &OWNER_SECRET)
 }
 
 fn app_with(table: StateTable, version: u64) -> Arc<StoreApp> {

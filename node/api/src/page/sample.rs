@@ -64,6 +64,7 @@ pub fn status() -> Status {
         resources: Some(Resources {
             memory: 40 << 20,
             disk: 3 << 20,
+            disk_reserved: None,
             started_s: NOW_S - 2,
             month_ends_s: NOW_S + 6 * 86_400,
             month_runs_out_s: None,

@@ -35,6 +35,12 @@ impl ServiceCtx {
             .ok_or_else(|| Fault::new(Code::Unsupported, msg))
     }
 
+    /// Passes on the `result` of a command that may have changed a spec or a name.
+    pub(super) fn renamed<T>(&self, result: T) -> T {
+        self.stores.iter().for_each(|stores| stores.forget_recent());
+        result
+    }
+
     /// Logs a client that was disconnected because it did not read, and records it for `doctor`.
     pub(super) fn report_slow_client(&self, client: String) {
         self.warn(&client);

@@ -1,5 +1,7 @@
 //! The feature `state`: checks a program's right, and passes its call to the stores.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use opus_apps::{
     PeerName, Permit, PermitError, Spec, StateRight, overlay_of, state_right, store_name,
@@ -22,6 +24,7 @@ use opus_store::{Caller, Environment, StoreApp, StoreId};
 use super::{
     ctx::ServiceCtx,
     faults::{parse_app, refused},
+    names::pin_on_use,
 };
 
 /// What a call does.
@@ -31,6 +34,7 @@ enum Purpose {
     Write,
     ReadSecrets,
     Manage,
+    Export,
     /// An export from one host, which may have kept a retired store.
     Salvage,
 }
@@ -64,6 +68,23 @@ impl<'a> CallingProgram<'a> {
         caller.commit(params).await
     }
 
+    /// See [`Caller::commit_in_order`]. All `commits` have one application and one permit.
+    pub(super) async fn commit_in_order(
+        self,
+        commits: Vec<StateCommit>,
+    ) -> Vec<Result<StateCommitted, Fault>> {
+        let Some(first) = commits.first() else {
+            return Vec::new();
+        };
+        match self
+            .caller(&first.app, first.permit.clone(), Purpose::Write)
+            .await
+        {
+            Ok(caller) => caller.commit_in_order(commits).await,
+            Err(fault) => vec![Err(fault); commits.len()],
+        }
+    }
+
     pub(super) async fn show(self, params: StateShow) -> Result<StateView, Fault> {
         let caller = self
             .caller(&params.app, params.permit, Purpose::Read)
@@ -94,7 +115,7 @@ impl<'a> CallingProgram<'a> {
             .transpose();
         let from = from.map_err(|cause| Fault::new(Code::BadRequest, format!("from {cause}")))?;
 
-        let purpose = from.map_or(Purpose::Manage, |_| Purpose::Salvage);
+        let purpose = from.map_or(Purpose::Export, |_| Purpose::Salvage);
         let caller = self.caller(&params.app, params.permit, purpose).await?;
         caller.export(from.map(|from| from.0), params.cursor).await
     }
@@ -175,7 +196,14 @@ impl<'a> CallingProgram<'a> {
             group: params.group,
         };
 
-        self.stores()?.stores.load(store, params.entries).await?;
+        let stores = &self.stores()?.stores;
+        if !params.entries.is_empty() || !params.hand_over {
+            stores.load(store, params.entries).await?;
+        }
+        if params.hand_over {
+            let permit = decode_permit(&params.permit.unwrap_or_default())?;
+            stores.hand_over(store, name, owner, permit).await?;
+        }
         Ok(Empty {})
     }
 
@@ -186,16 +214,9 @@ impl<'a> CallingProgram<'a> {
         purpose: Purpose,
     ) -> Result<Caller<'a>, Fault> {
         let node = self.stores()?;
-        let name = parse_app(app)?;
-        let found = self.ctx.handle.ask(move |core| {
-            let app = core.site().app(&name).map(|row| row.app);
-            app.map(|app| (app.overlay, app.precedence(), app.spec.state.is_some()))
-        });
-        let (overlay, precedence, has_table) = found.await?.map_err(refused)?;
-
-        let Some(store) = node.app(overlay, precedence, has_table).await? else {
-            let fault = Fault::new(Code::NotFound, format!("{app} has no store"));
-            return Err(fault.help("opus-node state create NAME, or deploy with --state"));
+        let store = match node.recent(app) {
+            Some(store) => store,
+            None => self.find(node, app).await?,
         };
         if store.spec.retired && purpose != Purpose::Salvage {
             let fault = Fault::new(Code::NotFound, format!("{app} is retired"));
@@ -206,6 +227,22 @@ impl<'a> CallingProgram<'a> {
 
         let permit = self.authorize(node, &store, permit, purpose).await?;
         Ok(node.stores.caller(store, permit))
+    }
+
+    async fn find(self, node: &NodeStores, app: &str) -> Result<Arc<StoreApp>, Fault> {
+        let name = parse_app(app)?;
+        pin_on_use(self.ctx, Some(app)).await;
+        let found = self.ctx.handle.ask(move |core| {
+            let app = core.site().app(&name).map(|row| row.app);
+            app.map(|app| (app.overlay, app.precedence(), app.spec.state.is_some()))
+        });
+        let (overlay, precedence, has_table) = found.await?.map_err(refused)?;
+
+        let store = node.app(app, overlay, precedence, has_table).await?;
+        store.ok_or_else(|| {
+            let fault = Fault::new(Code::NotFound, format!("{app} has no store"));
+            fault.help("opus-node state create NAME, or deploy with --state")
+        })
     }
 
     /// Returns the permit that the hosts need to see, if they need one.
@@ -234,9 +271,14 @@ impl<'a> CallingProgram<'a> {
         let is_entitled = match purpose {
             Purpose::Read | Purpose::Write => peer.role != Role::App,
             Purpose::ReadSecrets => peer.role == Role::Component,
-            Purpose::Manage | Purpose::Salvage => false,
+            // The admin of a host can read its files anyway.
+            Purpose::Export | Purpose::Salvage => {
+                peer.role == Role::Admin && app.table.has_member(me)
+            }
+            Purpose::Manage => false,
         };
-        if is_entitled && app.trusts(me) {
+        // A revoked or former host still has its own copy.
+        if is_entitled && (app.trusts(me) || purpose == Purpose::Salvage) {
             return Ok(None);
         }
 
@@ -289,7 +331,7 @@ impl Purpose {
         match self {
             Self::Read => StateRight::Read,
             Self::Write => StateRight::Write,
-            Self::ReadSecrets | Self::Manage | Self::Salvage => StateRight::Own,
+            Self::ReadSecrets | Self::Manage | Self::Export | Self::Salvage => StateRight::Own,
         }
     }
 }

@@ -4,6 +4,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
+use bytes::Bytes;
 use opus_ipc::message::{
     Code, Fault,
     state::{
@@ -182,7 +183,7 @@ impl Buckets {
         let cursor_bytes = after.as_ref().map_or(0, String::len);
         check("a cursor", cursor_bytes, KEY_BYTES_MAX)?;
 
-        self.calls.list(&bucket.0, after).await
+        self.calls.list(&bucket.0, after, None).await
     }
 
     /// Returns the page after the first `number` keys.
@@ -230,9 +231,9 @@ impl Buckets {
 
     pub(super) async fn all_keys(&self, bucket: &Bucket) -> Result<Vec<String>, Fault> {
         let mut keys: Vec<String> = Vec::new();
-        let mut bytes = 0;
-        loop {
-            let page = self.keys_after(bucket, keys.last().cloned()).await?;
+        let (mut bytes, mut cursor) = (0, Some(Bytes::new()));
+        while cursor.is_some() {
+            let page = self.calls.list(&bucket.0, None, cursor).await?;
 
             let sizes = page.keys.iter().map(|key| key.len() + KEY_OVERHEAD_BYTES);
             bytes += sizes.sum::<usize>();
@@ -244,12 +245,10 @@ impl Buckets {
                 return Err(Fault::new(Code::TooLarge, msg));
             }
 
-            let is_last = !page.more || page.keys.is_empty();
             keys.extend(page.keys);
-            if is_last {
-                return Ok(keys);
-            }
+            cursor = page.next;
         }
+        Ok(keys)
     }
 
     async fn read(

@@ -4,6 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use opus_ipc::{
     client::{CallError, Client},
     message::{
@@ -76,10 +77,11 @@ impl StoreCalls {
         &self,
         bucket: &str,
         after: Option<String>,
+        cursor: Option<Bytes>,
     ) -> Result<StateKeys, Fault> {
         let mut params = StateList::new(&self.app);
         params.bucket = Some(bucket.to_owned());
-        params.after = after;
+        (params.after, params.cursor) = (after, cursor);
 
         let call = self.client()?.state_list(&params);
         self.run(CALL_BYTES_MAX, Code::Unavailable, call).await

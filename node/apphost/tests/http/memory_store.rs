@@ -101,9 +101,19 @@ impl Data {
 
     fn list(&mut self, list: StateList) -> StateKeys {
         let all = self.buckets.entry(list.bucket).or_default().keys();
-        let mut rest = all.skip_while(|key| Some(*key) <= list.after.as_ref());
+        let cursor = list.cursor.filter(|cursor| !cursor.is_empty());
+        let after = cursor.map(|cursor| String::from_utf8(cursor.to_vec()).unwrap());
+        let after = after.or(list.after);
+        let mut rest = all.skip_while(|key| Some(*key) <= after.as_ref());
+
         let keys = rest.by_ref().take(LIST_KEYS_MAX).cloned().collect();
-        StateKeys::new(keys, rest.next().is_some())
+        let mut page = StateKeys::new(keys, rest.next().is_some());
+        page.next = page
+            .keys
+            .last()
+            .filter(|_| page.more)
+            .map(|key| key.clone().into());
+        page
     }
 
     fn commit(&mut self, commit: StateCommit) -> Result<StateCommitted, Fault> {

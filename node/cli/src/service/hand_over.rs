@@ -66,7 +66,7 @@ pub(super) fn run(
     let marker = dir.join(MOVING);
     fs::write(&marker, &header.peer).map_err(Failure::cannot("write", &marker))?;
     let file = tempfile::NamedTempFile::new_in(dir).map_err(Failure::cannot("write to", dir))?;
-    let copied = pack(&header, file.as_file(), file.path())
+    let copied = pack(&header, &[], file.as_file(), file.path())
         .and_then(|_| VerifiedBackup::open(file.path())?.restore(&new, RestoreMode::Move));
     for path in copied.map_err(Failure::of_backup)? {
         note(&format!("what was there before is now {}", path.display()));

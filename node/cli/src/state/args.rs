@@ -42,8 +42,8 @@ pub(super) enum StateCommand {
     Get(GetArgs),
     /// Store a value
     Set(PutArgs),
-    /// Remove a key
-    Delete(WriteArgs),
+    /// Remove a key, or all keys with a prefix
+    Delete(DeleteArgs),
     /// Add to a counter, and print the sum
     Add(AddArgs),
     /// List the keys, in order
@@ -176,6 +176,15 @@ pub(super) struct WriteArgs {
     /// Only if the key has this revision, from state get --json; 0 means absent
     #[arg(long, value_name = "N")]
     pub(super) if_rev: Option<u64>,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct DeleteArgs {
+    #[command(flatten)]
+    pub(super) write: WriteArgs,
+    /// Remove all keys that begin with KEY, at once
+    #[arg(long, conflicts_with = "if_rev")]
+    pub(super) prefix: bool,
 }
 
 #[derive(Args, Debug)]

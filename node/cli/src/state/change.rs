@@ -10,7 +10,7 @@ use opus_apps::{Access, Audience, PeerName, Spec, StateTable};
 use opus_ipc::{
     Code,
     client::{CallError, Client},
-    message::state::{StatePrepare, StateShow, StateView},
+    message::state::{StateLoad, StatePrepare, StateShow, StateView},
 };
 use rand::{TryRng, rngs::SysRng};
 use tokio::time::{Instant, sleep, timeout};
@@ -126,6 +126,38 @@ impl<'a> StoreChange<'a> {
         }
         warn_of_revoked_hosts(described);
         Ok(())
+    }
+
+    /// Waits until the hosts of the founded group alone vote. The application is unchanged.
+    pub(super) async fn hand_over(&self, spec: &Spec) -> Result<(), Failure> {
+        let app = self.owner.app(&spec.name)?.to_string();
+        let (begun, mut answered, mut shown) = (Instant::now(), Instant::now(), Instant::now());
+        loop {
+            let permit = self.owner.store_permit(self.client, spec);
+            let mut params = StateLoad::new(&app, permit, self.plan.base.group, Vec::new());
+            params.hand_over = true;
+            let fault = match self.client.state_load(&params).await {
+                Ok(_) => return Ok(()),
+                Err(CallError::Fault(fault))
+                    if matches!(fault.code, Code::Busy | Code::Unavailable) =>
+                {
+                    fault
+                }
+                Err(error) => return Err(Failure::of_store(error).unchanged()),
+            };
+
+            if fault.code == Code::Busy {
+                answered = Instant::now();
+            }
+            if answered.elapsed() > STALL_TIMEOUT || begun.elapsed() > COPY_TIMEOUT {
+                let message = format!("the hosts have not taken the store: {}", fault.msg);
+                return Err(Failure::new(Exit::TimedOut, message).unchanged());
+            } else if shown.elapsed() > PROGRESS_INTERVAL {
+                shown = Instant::now();
+                note(&format!("waiting for the store: {}", fault.msg));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Returns the table in force. Errors: it is not the wanted one, since another command won.

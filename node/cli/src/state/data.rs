@@ -2,13 +2,14 @@
 
 use std::io::{self, IsTerminal, Write};
 
+use bytes::Bytes;
 use data_encoding::BASE64;
 use opus_ipc::message::state::{StateCommit, StateCommitted, StateGet, StateList, StateOp};
 use opus_text::terminal;
 use serde_json::json;
 
 use super::{
-    args::{AddArgs, GetArgs, ListArgs, PutArgs, WriteArgs},
+    args::{AddArgs, DeleteArgs, GetArgs, ListArgs, PutArgs, WriteArgs},
     handle::StoreHandle,
     input::read_value,
 };
@@ -62,11 +63,16 @@ pub(super) async fn set(
 
 pub(super) async fn delete(
     global: &Global,
-    args: &WriteArgs,
+    args: &DeleteArgs,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
-    let key = args.entry.clone();
-    let committed = commit(global, args, StateOp::Delete { key }).await?;
+    let key = args.write.entry.clone();
+    let op = if args.prefix {
+        StateOp::DeletePrefix { key }
+    } else {
+        StateOp::Delete { key }
+    };
+    let committed = commit(global, &args.write, op).await?;
     output.done(&json!({"rev": committed.rev}), |_| Ok(()))
 }
 
@@ -98,6 +104,7 @@ pub(super) async fn list(
     params.bucket.clone_from(&args.read.bucket);
     params.prefix.clone_from(&args.prefix);
     params.local = args.read.local;
+    params.cursor = Some(Bytes::new());
 
     let mut listing = KeyListing {
         is_json: output.is_json(),
@@ -105,12 +112,17 @@ pub(super) async fn list(
     };
     loop {
         params.permit = store.permit();
-        let page = store.client.state_list(&params).await;
+        let mut page = store.client.state_list(&params).await;
+        // The host ends a read while a pager waits. The rest then comes from a later revision.
+        if page.is_err() && params.after.is_some() {
+            params.cursor = Some(Bytes::new());
+            page = store.client.state_list(&params).await;
+        }
         let mut page = page.map_err(Failure::of_store)?;
         output.bytes(listing.page(&page.keys).as_bytes())?;
 
-        params.after = page.keys.pop();
-        if !page.more || params.after.is_none() {
+        (params.after, params.cursor) = (page.keys.pop(), page.next);
+        if params.cursor.is_none() {
             output.bytes(listing.end().as_bytes())?;
             return Ok(Exit::Done);
         }

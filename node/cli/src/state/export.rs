@@ -1,11 +1,13 @@
 //! `state export`: writes one revision of a store, page by page.
 
-use std::io::BufWriter;
+use std::io::{BufWriter, Write};
 
+use bytes::Bytes;
+use opus_api::page::words::count;
 use opus_apps::PeerName;
 use opus_config::wall_clock::since_1970;
 use opus_content::SecretKind;
-use opus_daemon::backup::export::{ExportHeader, ExportWriter};
+use opus_daemon::backup::export::{ExportHeader, ExportTotals, ExportWriter};
 use opus_ipc::message::state::{StateExport, StatePage};
 
 use super::{args::ExportArgs, handle::StoreHandle};
@@ -13,9 +15,15 @@ use crate::{
     args::Global,
     exit::{Exit, Failure},
     identify::find_node,
-    output::note,
+    output::{note, warn},
     secret_output::SecretOutput,
 };
+
+pub(super) struct WrittenExport {
+    header: ExportHeader,
+    totals: ExportTotals,
+    lost: u64,
+}
 
 /// The checksum comes last, so the output of a failed export never verifies.
 pub(super) async fn export(global: &Global, args: &ExportArgs) -> Result<Exit, Failure> {
@@ -29,7 +37,7 @@ pub(super) async fn export(global: &Global, args: &ExportArgs) -> Result<Exit, F
         failure
     })?;
 
-    let store = StoreHandle::own(global, &args.store).await?;
+    let store = StoreHandle::own_or_host(global, &args.store).await?;
     let mut params = StateExport::default();
     params.app.clone_from(&store.app);
     if let Some(host) = &args.from {
@@ -37,38 +45,75 @@ pub(super) async fn export(global: &Global, args: &ExportArgs) -> Result<Exit, F
         params.from = Some(PeerName(host).to_string());
     }
 
-    let mut page = fetch(&store, &mut params).await?;
+    let next = async |cursor| {
+        params.cursor = cursor;
+        fetch(&store, &mut params).await
+    };
+    let written = write_export(&mut to, store.app.clone(), next).await?;
+    to.finish()?;
+
+    let WrittenExport { header, totals, .. } = &written;
+    note(&format!(
+        "exported revision {} of generation {}: {totals}; the export is not encrypted",
+        header.rev, header.generation
+    ));
+    written.require_whole().map(|()| Exit::Done)
+}
+
+/// Writes the pages that `fetch` returns for each cursor, and names the damaged keys.
+pub(super) async fn write_export(
+    to: impl Write,
+    app: String,
+    mut fetch: impl AsyncFnMut(Option<Bytes>) -> Result<StatePage, Failure>,
+) -> Result<WrittenExport, Failure> {
+    let mut page = fetch(None).await?;
     let header = ExportHeader {
-        app: store.app.clone(),
+        app,
         generation: page.generation,
         rev: page.rev,
         bytes_max: page.bytes_max,
         created_s: since_1970().as_secs(),
     };
-    let mut writer = ExportWriter::new(BufWriter::new(&mut to), &header)?;
+
+    let mut writer = ExportWriter::new(BufWriter::with_capacity(64 << 10, to), &header)?;
+    let mut lost = 0;
     loop {
         for entry in &page.entries {
             writer.add(entry)?;
         }
-        params.cursor = page.next;
-        if params.cursor.is_none() {
-            break;
+        for entry in &page.lost {
+            lost += 1;
+            warn(&match &entry.bucket {
+                Some(bucket) => format!("lost the key {:?} of the bucket {bucket:?}", entry.key),
+                None => format!("lost the secret {:?}", entry.key),
+            });
+        }
+        if page.next.is_none() {
+            let totals = writer.finish()?;
+            return Ok(WrittenExport {
+                header,
+                totals,
+                lost,
+            });
         }
 
-        page = fetch(&store, &mut params).await?;
+        page = fetch(page.next).await?;
         if (page.generation, page.rev) != (header.generation, header.rev) {
             let failure = Failure::failed("the pages of the export are of different revisions");
             return Err(failure.help("repeat this command"));
         }
     }
-    let totals = writer.finish()?;
-    to.finish()?;
+}
 
-    note(&format!(
-        "exported revision {} of generation {}: {totals}; the export is not encrypted",
-        header.rev, header.generation
-    ));
-    Ok(Exit::Done)
+impl WrittenExport {
+    pub(super) fn require_whole(&self) -> Result<(), Failure> {
+        if self.lost == 0 {
+            return Ok(());
+        }
+        let lost = count(self.lost, "damaged value");
+        let failure = Failure::failed(format!("the export has everything but {lost}"));
+        Err(failure.help("another host may have them: add --from PEER"))
+    }
 }
 
 async fn fetch(store: &StoreHandle, params: &mut StateExport) -> Result<StatePage, Failure> {

@@ -99,6 +99,22 @@ impl StoreHandle {
         })
     }
 
+    /// Like [`Self::own`], but without a key at hand the node decides: it admits a host's admin.
+    pub(super) async fn own_or_host(
+        global: &Global,
+        args: &StoreOwnerArgs,
+    ) -> Result<Self, Failure> {
+        if args.key.is_some() || args.permit.is_some() {
+            return Self::own(global, args).await;
+        }
+        let args = StoreAccessArgs {
+            app: args.app.clone(),
+            key: None,
+            permit: None,
+        };
+        Self::open(global, &args).await
+    }
+
     /// The permit for the next call. The owner's is signed each time, so that it never expires.
     pub(super) fn permit(&self) -> Option<Bytes> {
         match &self.credential {

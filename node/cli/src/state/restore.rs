@@ -1,7 +1,7 @@
 //! `state restore`: starts the next generation of a store from an export.
 //!
-//! The new group is filled at this node before its spec is deployed. So the old hosts need not
-//! live, and an interrupted command leaves the old store in force.
+//! The new group is filled at this node, and passed to its hosts, before its spec is deployed. So
+//! the old hosts need not live, and an interrupted command leaves the old store in force.
 
 use std::{
     fs::File,
@@ -87,6 +87,7 @@ pub(super) async fn restore(
 
     change.prepare(&spec).await?;
     load(&change, &spec, &export, args).await?;
+    change.hand_over(&spec).await?;
     catch_up(&client, &name.to_string()).await?;
     let app = put_in_force(&change, spec).await?;
 

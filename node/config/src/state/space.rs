@@ -71,6 +71,8 @@ pub(super) struct Space {
     limit_bytes: AtomicU64,
     /// Result of the last scan.
     used_bytes: AtomicU64,
+    /// As in the account, which a scan may hold for long.
+    store_bytes: AtomicU64,
     /// Held during scans, so that no finished write is missed.
     account: Mutex<Account>,
 }
@@ -109,6 +111,7 @@ impl Space {
             root: root.to_owned(),
             limit_bytes: AtomicU64::new(u64::MAX),
             used_bytes: AtomicU64::new(0),
+            store_bytes: AtomicU64::new(0),
             account: Mutex::default(),
         }
     }
@@ -197,6 +200,11 @@ impl Space {
 
     pub(super) fn reserve_for_stores(&self, bytes: u64) {
         self.account().store_bytes = bytes;
+        self.store_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn store_bytes(&self) -> u64 {
+        self.store_bytes.load(Ordering::Relaxed)
     }
 
     pub(super) fn room(&self) -> u64 {

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     fs::{self, File},
-    io::{self, BufWriter, Read, Write},
+    io::{self, BufWriter, Read, Seek, Write},
     path::{Path, PathBuf},
 };
 
@@ -34,9 +34,10 @@ pub(super) const EXTERNAL_PREFIX: &str = "external-";
 /// A file is briefly absent while the node replaces it, so a second walk follows the first.
 const WALKS: usize = 2;
 
-/// Writes the node of `header` as a stream. `file` is for errors.
+/// Writes the node of `header` as a stream, with the `exports` of its stores. `file` is for errors.
 pub fn pack(
     header: &BackupHeader,
+    exports: &[File],
     to: impl Write,
     file: &Path,
 ) -> Result<BackupSummary, BackupError> {
@@ -47,6 +48,10 @@ pub fn pack(
         summary: BackupSummary::default(),
     };
     packer.add_all(header)?;
+    for (index, mut export) in exports.iter().enumerate() {
+        export.rewind().map_err(failed("write", file))?;
+        packer.add_open(&format!("stores/{index}"), export, file)?;
+    }
 
     packer.writer.finish().map_err(failed("write", file))?;
     Ok(packer.summary)
@@ -117,7 +122,10 @@ impl<W: Write> BackupPacker<'_, W> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             opened => opened.map_err(failed("read", path))?,
         };
+        self.add_open(name, &content, path).map(|()| true)
+    }
 
+    fn add_open(&mut self, name: &str, content: &File, path: &Path) -> Result<(), BackupError> {
         let bytes = content.metadata().map_err(failed("read", path))?.len();
         self.writer
             .add(name, bytes, content)
@@ -125,7 +133,7 @@ impl<W: Write> BackupPacker<'_, W> {
         self.names.insert(name.to_owned());
         self.summary.files += 1;
         self.summary.bytes += bytes;
-        Ok(true)
+        Ok(())
     }
 }
 

@@ -1,19 +1,94 @@
-//! Carries the stores along when a stopped node moves to another directory.
+//! The stores of a node that is restored, or that moves to another directory.
 
 use std::{
     fs::{self, File},
-    io::{self, BufRead, BufReader, Seek, Write},
+    io::{self, BufRead, BufReader, Read, Seek, Write},
     path::{Path, PathBuf},
 };
 
+use opus_apps::{AppRef, StateTable, overlay_of};
 use opus_config::state::{self, STORE_EXTENSION, STORE_MOVED_EXTENSION};
 use opus_keys::sys;
+use opus_runtime::stores::StoppedStores;
+use opus_store::{RestoredCopy, StoreId};
+use serde::{Deserialize, Serialize};
 use walkdir::WalkDir;
 
-use super::{BackupError, REPLACED, STORES_DIR, failed, free_path, unpack::STAGE_PREFIX};
+use super::{
+    BackupError, REPLACED, STORES_DIR, export::ExportReader, failed, free_path,
+    unpack::STAGE_PREFIX,
+};
 
 /// A run of zeros of this length becomes a hole.
 const BLOCK_BYTES: usize = 4_096;
+
+/// A store in a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedStore {
+    /// `name.owner`.
+    pub app: String,
+    pub table: StateTable,
+}
+
+/// A store of which the restored node had no copy.
+#[derive(Debug)]
+pub struct RestoredStore {
+    pub saved: SavedStore,
+    /// Where its export waits, because other hosts may have later writes.
+    pub export: Option<PathBuf>,
+}
+
+impl SavedStore {
+    /// `peer` is the restored node.
+    pub(super) fn restore(
+        &self,
+        peer: &str,
+        data_dir: &Path,
+        export: &mut dyn Read,
+    ) -> io::Result<Option<RestoredStore>> {
+        let app = AppRef::from_input(&self.app).map_err(io::Error::other)?;
+        let owner = app.owner.ok_or(io::ErrorKind::InvalidData)?;
+        let store = StoreId {
+            overlay: overlay_of(&app.name, &owner),
+            group: self.table.group,
+        };
+        let (stores, saved) = (StoppedStores::of(data_dir), self.clone());
+        if stores.has_copy(store) {
+            return Ok(None);
+        }
+        state::create_dir(&data_dir.join(STORES_DIR))?;
+
+        let only = self
+            .table
+            .hosts
+            .first()
+            .filter(|_| self.table.members().count() == 1);
+        let Some(host) = only.filter(|host| host.to_string() == peer) else {
+            let path = stores.export_path(store);
+            let mut file = sys::private_file().open(&path)?;
+            io::copy(export, &mut file)?;
+            file.sync_all()?;
+            return Ok(Some(RestoredStore {
+                saved,
+                export: Some(path),
+            }));
+        };
+
+        let mut export = ExportReader::new(BufReader::new(export)).map_err(io::Error::other)?;
+        let id = rand::TryRng::try_next_u64(&mut rand::rngs::SysRng).map_err(io::Error::other)?;
+        stores.create(store, |file| {
+            let mut copy = RestoredCopy::begin(file, id, host.0, &self.table, export.header().rev)?;
+            while let Some(entries) = export.batch().map_err(io::Error::other)? {
+                copy.add(entries)?;
+            }
+            copy.finish()
+        })?;
+        Ok(Some(RestoredStore {
+            saved,
+            export: None,
+        }))
+    }
+}
 
 /// Copies the stores from the data directory `old` to `new`, all or none. Returns the new name of
 /// those that were there.

@@ -10,7 +10,7 @@ use super::{archive::ArchiveWriter, *};
 fn save(header: &BackupHeader, root: &Path) -> BackupSummary {
     let file = root.join("backup");
     let staged = opus_keys::StagedFile::create(&file).unwrap();
-    let summary = pack(header, staged.file(), &file).unwrap();
+    let summary = pack(header, &[], staged.file(), &file).unwrap();
     staged.persist().unwrap();
     summary
 }
@@ -62,6 +62,7 @@ fn backed_up() -> (TempDir, BackupHeader) {
         created_s: 1,
         places: old,
         external: vec![psk],
+        stores: Vec::new(),
         other_key_dir: None,
     };
     save(&header, root.path());

@@ -12,8 +12,8 @@ use opus_keys::{Key, sys};
 use opus_runtime::admission::{FILE_PREFIX, ROSTER_PREFIX};
 
 use super::{
-    BackupError, BackupHeader, KEY_FILES, NodePlaces, REPLACED, RESTORED_FILE, STORES_DIR, archive,
-    failed,
+    BackupError, BackupHeader, KEY_FILES, NodePlaces, REPLACED, RESTORED_FILE, RestoredStore,
+    STORES_DIR, archive, failed,
     pack::{EXTERNAL_PREFIX, SETTING_BYTES_MAX, external_name, is_state},
     settings::{self, OWN_FILE},
 };
@@ -90,7 +90,8 @@ impl VerifiedBackup {
             if !is_valid_name(name) || small.len() > SETTINGS_MAX {
                 return Err(BackupError::Damaged);
             }
-            if !name.starts_with("data/") || [IDENTITY_ENTRY, OWNER_ENTRY].contains(&name) {
+            let is_large = name.starts_with("data/") || name.starts_with("stores/");
+            if !is_large || [IDENTITY_ENTRY, OWNER_ENTRY].contains(&name) {
                 small.insert(name.to_owned(), read_small(content, path)?);
             }
             Ok(())
@@ -143,6 +144,25 @@ impl VerifiedBackup {
         }
         replaced.extend(place_state(stage.path(), dir, keeps_membership)?);
         Ok(replaced)
+    }
+
+    /// Brings back the stores, after [`Self::restore`]. A copy that the node still has stays.
+    pub fn restore_stores(&self, places: &NodePlaces) -> Result<Vec<RestoredStore>, BackupError> {
+        let _lock = lock(&places.data_dir)?;
+        let mut restored = Vec::new();
+
+        (&self.file).rewind().map_err(failed("read", &self.path))?;
+        archive::read(BufReader::new(&self.file), &self.path, |name, content| {
+            let index = name
+                .strip_prefix("stores/")
+                .and_then(|it| it.parse::<usize>().ok());
+            if let Some(saved) = index.and_then(|index| self.header.stores.get(index)) {
+                let store = saved.restore(&self.header.peer, &places.data_dir, content);
+                restored.extend(store.map_err(failed("restore a store in", &places.data_dir))?);
+            }
+            Ok(())
+        })?;
+        Ok(restored)
     }
 
     /// The external files, at the paths that they have after a restore to `places`.
@@ -372,6 +392,7 @@ fn is_valid_name(name: &str) -> bool {
         && match area {
             "keys" => KEY_FILES.contains(&rest),
             "config" => !rest.contains('/') && !KEY_FILES.contains(&rest),
+            "stores" => rest.parse::<usize>().is_ok(),
             "data" => rest.split('/').next().is_some_and(is_state),
             _ => false,
         }

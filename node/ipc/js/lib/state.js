@@ -49,14 +49,20 @@ class Store {
    * @param {ReadOptions & { after?: string }} [options]
    */
   async list(prefix, options) {
-    const { after, local } = known(options, ["after", "local"]);
     /** @type {string[]} */
     const keys = [];
-    for (;;) {
-      const params = { prefix, after: keys.at(-1) ?? after, local };
-      const page = await this.#request("state.list", params);
-      keys.push(...page.keys);
-      if (!page.more || page.keys.length === 0) return keys;
+    for await (const page of this.#pages(prefix, false, options)) keys.push(...page.keys);
+    return keys;
+  }
+
+  /**
+   * @param {string} [prefix]
+   * @param {ReadOptions & { after?: string }} [options]
+   * @returns {AsyncGenerator<[string, Entry]>}
+   */
+  async *entries(prefix, options) {
+    for await (const { keys, values } of this.#pages(prefix, true, options)) {
+      for (const [index, key] of keys.entries()) yield [key, values[index]];
     }
   }
 
@@ -90,6 +96,11 @@ class Store {
     await this.#change(["delete", key], options);
   }
 
+  /** @param {string} prefix */
+  async deletePrefix(prefix) {
+    await this.commit([["delete_prefix", prefix]]);
+  }
+
   /**
    * @param {string} key
    * @param {number | bigint} [amount]
@@ -102,6 +113,24 @@ class Store {
   /** @returns {Promise<StoreView>} */
   show() {
     return this.#request("state.show", { bucket: undefined });
+  }
+
+  /**
+   * @param {string | undefined} prefix
+   * @param {boolean} values
+   * @param {ReadOptions & { after?: string }} [options]
+   * @returns {AsyncGenerator<{ keys: string[], values: Entry[] }>}
+   */
+  async *#pages(prefix, values, options) {
+    const { after, local } = known(options, ["after", "local"]);
+    if (![prefix, after].every((key) => key === undefined || typeof key === "string")) {
+      throw new TypeError("a key is text");
+    }
+    for (let cursor = Buffer.alloc(0); cursor; ) {
+      const page = await this.#request("state.list", { prefix, after, local, values, cursor });
+      yield page;
+      cursor = page.next;
+    }
   }
 
   /**
@@ -159,7 +188,9 @@ function toOp(change) {
   if (change[0] === "set" && change.length === 3) {
     return { op: "set", key: change[1], value: toBytes(change[2]) };
   }
-  if (change[0] === "delete" && change.length === 2) return { op: "delete", key: change[1] };
+  if (["delete", "delete_prefix"].includes(change[0]) && change.length === 2) {
+    return { op: change[0], key: change[1] };
+  }
   if (change[0] === "add" && change.length === 3) {
     return { op: "add", key: change[1], value: toAmount(change[2]) };
   }

@@ -71,14 +71,27 @@ check("a condition in another form is refused, for that call alone", async (stor
 });
 
 check("list joins pages", async (store) => {
-  const keys = range(1100).map((number) => `k${String(number).padStart(4, "0")}`);
-  for (const page of range(11)) {
+  const keys = range(2100).map((number) => `k${String(number).padStart(4, "0")}`);
+  for (const page of range(21)) {
     await store.commit(keys.slice(100 * page, 100 * page + 100).map((key) => ["set", key, ""]));
   }
   await store.set("other", "");
 
   assert.deepEqual(await store.list("k"), keys);
   assert.deepEqual(await store.list("k", { after: "k1097" }), keys.slice(1098));
+
+  const found = [];
+  for await (const [key, { value }] of store.entries("k")) {
+    if (found.push(key + value) === 1) await store.deletePrefix("k");
+  }
+  assert.deepEqual(found, keys);
+  assert.deepEqual(await store.list(), ["other"]);
+  await assert.rejects(store.deletePrefix(""), { code: "bad_request" });
+});
+
+check("writes that are not awaited keep their order", async (store) => {
+  const sums = await Promise.all(range(200).map(() => store.add("n")));
+  assert.deepEqual(sums, range(200).map((number) => number + 1));
 });
 
 check("bad calls do not disturb others", async (store) => {

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Callable, Literal, Union
 
@@ -10,7 +10,7 @@ from ._types import Refused
 
 Change = Union[
     tuple[Literal["set"], str, Union[bytes, str]],
-    tuple[Literal["delete"], str],
+    tuple[Literal["delete", "delete_prefix"], str],
     tuple[Literal["add"], str, int],
 ]
 """One operation of a commit: `("set", key, value)`, `("delete", key)` or `("add", key, amount)`."""
@@ -90,6 +90,10 @@ class Store:
         """Removes a key, if it exists."""
         await self._change(("delete", key), if_rev)
 
+    async def delete_prefix(self, prefix: str) -> None:
+        """Removes all keys that begin with `prefix`, at once."""
+        await self.commit([("delete_prefix", prefix)])
+
     async def add(self, key: str, amount: int = 1, *, if_rev: int | None = None) -> int:
         """Adds to a counter of decimal text, and returns the sum. An absent key counts as 0."""
         return (await self._change(("add", key, amount), if_rev)).sums[0]
@@ -97,6 +101,24 @@ class Store:
     async def show(self) -> dict[str, Any]:
         """Returns the whole store's `generation`, `rev`, `keys`, `bytes` and `hosts`."""
         return dict(await self._request("state.show", {"bucket": None}))
+
+    async def entries(
+        self, prefix: str = "", *, after: str | None = None, local: bool = False
+    ) -> AsyncIterator[tuple[str, Entry]]:
+        """Like `list`, with the values. Holds one page, and fails after a pause of 60 s."""
+        async for page in self._pages(prefix, after, local=local, values=True):
+            for item in _entries(page):
+                yield item
+
+    async def _pages(
+        self, prefix: str, after: str | None, *, local: bool, values: bool
+    ) -> AsyncIterator[dict[str, Any]]:
+        params = {"prefix": prefix, "after": after, "local": local, "values": values}
+        cursor: bytes | None = b""
+        while cursor is not None:
+            page = await self._request("state.list", {**params, "cursor": cursor})
+            yield page
+            cursor = page.get("next")
 
     async def _change(self, change: Change, if_rev: int | None) -> Committed:
         return await self.commit([change], if_rev=None if if_rev is None else {change[1]: if_rev})
@@ -108,14 +130,14 @@ class Store:
     async def list(
         self, prefix: str = "", *, after: str | None = None, local: bool = False
     ) -> list[str]:
-        """Returns the keys that begin with `prefix`, in order. Each 1,000 are one read."""
-        keys: list[str] = []
-        while True:
-            params = {"prefix": prefix, "after": keys[-1] if keys else after, "local": local}
-            page = await self._request("state.list", params)
-            keys += page["keys"]
-            if not (page["keys"] and page.get("more")):
-                return keys
+        """Returns the keys that begin with `prefix`, in order, and at one revision."""
+        pages = self._pages(prefix, after, local=local, values=False)
+        return [key async for page in pages for key in page["keys"]]
+
+
+def _entries(page: Mapping[str, Any]) -> Iterable[tuple[str, Entry]]:
+    for index, entry in enumerate(page.get("values", [])):
+        yield page["keys"][index], Entry(entry["value"], entry["rev"])
 
 
 def _conditions(if_rev: Mapping[str, int]) -> list[tuple[str, int]]:
@@ -133,8 +155,8 @@ def _op(change: Change) -> dict[str, Any]:
         # `bytes(5)` would be five zeros, whereas `memoryview` refuses a number.
         data = value.encode() if isinstance(value, str) else bytes(memoryview(value))
         return {"op": "set", "key": change[1], "value": data}
-    if change[0] == "delete" and len(change) == 2:
-        return {"op": "delete", "key": change[1]}
+    if change[0] in ("delete", "delete_prefix") and len(change) == 2:
+        return {"op": change[0], "key": change[1]}
     if change[0] == "add" and len(change) == 3:
         # Beyond 64 bits, CBOR needs a tag, at which the node would close the connection.
         if not -(1 << 63) <= change[2] < 1 << 63:

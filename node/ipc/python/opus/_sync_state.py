@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Iterable, Mapping
+from collections.abc import Awaitable, Iterable, Iterator, Mapping
 from typing import Any, Callable, Protocol, TypeVar
 
 from . import _state
@@ -56,6 +56,10 @@ class Store:
         """Removes a key, if it exists."""
         self._run(lambda: self._inner.delete(key, if_rev=if_rev))
 
+    def delete_prefix(self, prefix: str) -> None:
+        """Removes all keys that begin with `prefix`, at once."""
+        self._run(lambda: self._inner.delete_prefix(prefix))
+
     def add(self, key: str, amount: int = 1, *, if_rev: int | None = None) -> int:
         """Adds to a counter of decimal text, and returns the sum. An absent key counts as 0."""
         return self._run(lambda: self._inner.add(key, amount, if_rev=if_rev))
@@ -64,7 +68,18 @@ class Store:
         """Returns the whole store's `generation`, `rev`, `keys`, `bytes` and `hosts`."""
         return self._run(self._inner.show)
 
+    def entries(
+        self, prefix: str = "", *, after: str | None = None, local: bool = False
+    ) -> Iterator[tuple[str, Entry]]:
+        """Like `list`, with the values. Holds one page, and fails after a pause of 60 s."""
+        pages = self._inner._pages(prefix, after, local=local, values=True)
+        while True:
+            page = self._run(pages.__anext__)
+            yield from _state._entries(page)
+            if page.get("next") is None:
+                return
+
     # Last, because it hides the type `list` from the annotations below it.
     def list(self, prefix: str = "", *, after: str | None = None, local: bool = False) -> list[str]:
-        """Returns the keys that begin with `prefix`, in order. Each 1,000 are one read."""
+        """Returns the keys that begin with `prefix`, in order, and at one revision."""
         return self._run(lambda: self._inner.list(prefix, after=after, local=local))

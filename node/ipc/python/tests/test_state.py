@@ -76,13 +76,19 @@ class Stores(Case):
         self.assertEqual(self.store.commit(changes, if_rev={"lock": rev}).sums, [2, 5])
 
     def test_list_joins_pages(self) -> None:
-        keys = [f"k{number:04}" for number in range(1_100)]
+        keys = [f"k{number:04}" for number in range(2_100)]
         for start in range(0, len(keys), 100):
             self.store.commit(("set", key, "") for key in keys[start : start + 100])
         self.store.set("other", "")
 
         self.assertEqual(self.store.list("k"), keys)
         self.assertEqual(self.store.list("k", after="k1097"), keys[1_098:])
+
+        entries = self.store.entries("k")
+        first = next(entries)
+        self.store.delete_prefix("k")
+        self.assertEqual([key for key, _ in [first, *entries]], keys)
+        self.assertEqual([(key, it.value) for key, it in self.store.entries()], [("other", b"")])
 
     def test_bad_calls_keep_the_connection(self) -> None:
         node = self.connect("a")

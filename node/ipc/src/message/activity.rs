@@ -58,6 +58,9 @@ pub struct Resources {
     pub memory: u64,
     /// Files below the data directory, bytes.
     pub disk: u64,
+    /// What stores have reserved beyond their files, bytes. Absent if nothing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk_reserved: Option<u64>,
     /// Start of the node, seconds since 1970.
     pub started_s: u64,
     /// Start of the next month, seconds since 1970.

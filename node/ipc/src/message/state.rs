@@ -18,7 +18,7 @@ pub const VALUE_BYTES_MAX: usize = 256 << 10;
 pub const CALL_KEYS_MAX: usize = 128;
 /// Maximum bytes of the keys and values of a call, and of the values of its result.
 pub const CALL_BYTES_MAX: usize = 512 << 10;
-/// Maximum keys in a page of `state.list`.
+/// Maximum keys in a page of `state.list` without a cursor.
 pub const LIST_KEYS_MAX: usize = 1_000;
 /// Bytes that the quota counts for each entry, beside its key and value.
 pub const ENTRY_OVERHEAD_BYTES: u64 = 64;
@@ -82,6 +82,13 @@ pub struct StateList {
     /// Lists only the keys after this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<String>,
+    /// Returns the values too.
+    #[serde(default, deserialize_with = "flag")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub values: bool,
+    /// Reads all pages at one revision: empty for the first, and then `next` of the previous one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<Bytes>,
     /// Reads this host's copy, however old.
     #[serde(default, deserialize_with = "flag")]
     pub local: bool,
@@ -96,6 +103,13 @@ pub struct StateKeys {
     /// Whether further keys follow.
     #[serde(default, deserialize_with = "flag")]
     pub more: bool,
+    /// One for each key, if they were asked for.
+    #[serde(default, deserialize_with = "list")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub values: Vec<StateValue>,
+    /// The cursor of the next page, if the call had one and more keys follow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<Bytes>,
 }
 
 /// Parameters of `state.commit`, which applies all operations or none.
@@ -134,6 +148,12 @@ pub enum StateOp {
     /// Removes a key, if it exists.
     Delete {
         /// The key.
+        key: String,
+    },
+    /// Removes all keys that begin with `key`. It must be the only operation of its commit.
+    #[serde(rename = "delete_prefix")]
+    DeletePrefix {
+        /// The prefix, which is not empty.
         key: String,
     },
     /// Adds to a counter of decimal text. An absent key counts as 0.
@@ -265,8 +285,12 @@ pub struct StatePage {
     pub rev: u64,
     /// The quota.
     pub bytes_max: u64,
-    /// The entries, which fit into one `state.load`.
+    /// The entries.
     pub entries: Vec<StateEntry>,
+    /// The entries whose values are damaged at this host, and are left empty.
+    #[serde(default, deserialize_with = "list")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<StateEntry>,
     /// The cursor of the next page, unless this is the last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<Bytes>,
@@ -316,6 +340,10 @@ pub struct StateLoad {
     pub group: u64,
     /// At most the keys and bytes of one call.
     pub entries: Vec<StateEntry>,
+    /// Then passes the group to its hosts. The call is `busy` until they alone vote.
+    #[serde(default, deserialize_with = "flag")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub hand_over: bool,
 }
 
 bodies!(
@@ -420,6 +448,7 @@ impl StateLoad {
             permit: Some(permit),
             group,
             entries,
+            hand_over: false,
         }
     }
 }
@@ -441,7 +470,11 @@ impl StateValues {
 impl StateKeys {
     /// A page of keys.
     pub fn new(keys: Vec<String>, more: bool) -> Self {
-        Self { keys, more }
+        Self {
+            keys,
+            more,
+            ..Self::default()
+        }
     }
 }
 

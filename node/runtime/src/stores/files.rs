@@ -6,6 +6,7 @@
 //! | `OVERLAY-GROUP.old` | a damaged one |
 //! | `OVERLAY-GROUP.redb-journal`, `.old-journal` | the latest changes of each |
 //! | `OVERLAY-GROUP.moved` | nothing; the copy has moved here, and so is no backup |
+//! | `OVERLAY-GROUP.export` | what a restored backup had of a store |
 //! | `OVERLAY.spec` | the last spec with its table, which a later spec may have dropped |
 //! | `lineage` | the boot count at which the node last found itself restored |
 
@@ -28,6 +29,8 @@ use opus_transport::task::lock;
 
 use crate::sys;
 
+pub(super) mod stopped;
+
 /// Time for which the file of a retired, replaced or moved store stays.
 const KEEP_TIME: Duration = Duration::from_secs(7 * 86_400);
 /// A file takes about twice its data, and the log up to half of the quota.
@@ -39,6 +42,7 @@ const PROMISE_TIME: Duration = Duration::from_secs(60);
 const RECORD_BYTES_MAX: usize = 64 << 10;
 
 const SPARE_EXTENSION: &str = "old";
+const EXPORT_EXTENSION: &str = "export";
 const RECORD_EXTENSION: &str = "spec";
 
 #[derive(Debug)]
@@ -90,16 +94,7 @@ impl StoreFiles {
     pub(super) fn load(&self) -> BTreeMap<OverlayId, Arc<StoreApp>> {
         lock(&self.reserved).extend(self.list().iter().map(|file| (file.store.overlay, 0)));
 
-        // The directory of specs replaces a record that cannot be read.
-        let records = self
-            .paths()
-            .filter(|path| has_extension(path, RECORD_EXTENSION));
-        let apps = records.filter_map(|path| {
-            let app = StoreApp::decode(&opus_text::file::read(&path, RECORD_BYTES_MAX).ok()?)?;
-            Some((app.id().overlay, Arc::new(app)))
-        });
-
-        let apps: BTreeMap<_, _> = apps.collect();
+        let apps = records_in(&self.dir);
         lock(&self.saved).clone_from(&apps);
         apps
     }
@@ -267,6 +262,19 @@ impl StoreFiles {
             *bytes = reservation.max(file.bytes).max(*bytes);
         }
 
+        // The export of a backup is older than a copy that has caught up.
+        for (&store, _) in running.iter().filter(|(_, is_whole)| **is_whole) {
+            let export = self.path(store, EXPORT_EXTENSION);
+            let unused = export.metadata().and_then(|file| file.modified());
+            let since = unused
+                .ok()
+                .and_then(|at| at.duration_since(SystemTime::UNIX_EPOCH).ok());
+            if since.is_some_and(|since| wall_clock::since_1970().saturating_sub(since) > KEEP_TIME)
+            {
+                drop(fs::remove_file(export));
+            }
+        }
+
         // A copy that is starting may have created its file since.
         for store in running.keys().filter(|store| self.exists(**store)) {
             reserved.entry(store.overlay).or_default();
@@ -331,16 +339,34 @@ impl StoreFiles {
     }
 
     fn paths(&self) -> impl Iterator<Item = PathBuf> {
-        let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
-        entries.map(|entry| entry.path())
+        paths_in(&self.dir)
     }
 
     fn path(&self, store: StoreId, extension: &str) -> PathBuf {
-        self.dir.join(format!(
-            "{:016x}-{:016x}.{extension}",
-            store.overlay.0, store.group
-        ))
+        path_in(&self.dir, store, extension)
     }
+}
+
+/// The directory of specs replaces a record that cannot be read.
+fn records_in(dir: &Path) -> BTreeMap<OverlayId, Arc<StoreApp>> {
+    let records = paths_in(dir).filter(|path| has_extension(path, RECORD_EXTENSION));
+    let apps = records.filter_map(|path| {
+        let app = StoreApp::decode(&opus_text::file::read(&path, RECORD_BYTES_MAX).ok()?)?;
+        Some((app.id().overlay, Arc::new(app)))
+    });
+    apps.collect()
+}
+
+fn paths_in(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path())
+}
+
+fn path_in(dir: &Path, store: StoreId, extension: &str) -> PathBuf {
+    dir.join(format!(
+        "{:016x}-{:016x}.{extension}",
+        store.overlay.0, store.group
+    ))
 }
 
 fn journal_of(path: &Path) -> PathBuf {

@@ -12,7 +12,7 @@ use opus_transport::task::spawn;
 use tokio::{
     sync::{Semaphore, mpsc},
     task::{JoinHandle, coop::unconstrained},
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 use super::frames::{self, Frame, Header};
@@ -32,6 +32,7 @@ const STRANGER_BYTES_MAX: usize = 8 << 20;
 const SMALL_BYTES_MAX: u32 = 1 << 10;
 /// Time for a request's bytes, and between two requests. A link closes sooner when it is idle.
 const READ_TIMEOUT: Duration = Duration::from_secs(90);
+const CLOSE_TIME: Duration = Duration::from_millis(50);
 /// Replies that wait for the substream. Overflow: requests wait.
 const REPLIES_MAX: usize = 8;
 const READ_BUFFER_BYTES: usize = 2 << 10;
@@ -70,10 +71,22 @@ pub(super) async fn serve(handle: Handle, stores: Arc<Stores>) {
         }
         let limits = if is_named { &named } else { &strangers };
         let served = serve_substream(Arc::clone(&stores), peer, socket, limits.clone());
-        tasks.push(spawn(served.map(move |result| {
+        let (handle, stores) = (handle.clone(), Arc::clone(&stores));
+        tasks.push(spawn(async move {
+            let result = served.await;
             tracing::debug!(?peer, ?result, "a substream to the stores has ended");
-        })));
+            if is_named && is_gone(&handle, peer).await {
+                stores.on_closed(peer);
+            }
+        }));
     }
+}
+
+/// Whether `peer` has no connection. The swarm reports a closed one just after its substreams.
+async fn is_gone(handle: &Handle, peer: NodeId) -> bool {
+    sleep(CLOSE_TIME).await;
+    let is_gone = handle.ask(move |core| core.paths().view(peer).connections.is_empty());
+    is_gone.await == Ok(true)
 }
 
 async fn serve_substream(

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use opus_core::NodeId;
 use opus_ipc::message::{Code, Fault};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Caller, PATIENCE, short_name};
 use crate::{
@@ -73,7 +73,7 @@ impl Caller<'_> {
                 ready_at[index] = None;
                 next_at = now + hedge_delay;
                 running.push(
-                    self.ask(hosts[index], call)
+                    self.ask(hosts[index], call, hedge_delay > PATIENCE / 2)
                         .map(move |reply| (index, reply)),
                 );
                 continue;
@@ -102,7 +102,8 @@ impl Caller<'_> {
         }
     }
 
-    fn ask(&self, host: NodeId, call: &StoreCall) -> BoxFuture<'_, Reply> {
+    /// `is_slow`: the next host would be asked too late, if this one is gone.
+    fn ask(&self, host: NodeId, call: &StoreCall, is_slow: bool) -> BoxFuture<'_, Reply> {
         let env = &*self.stores.env;
         if host == env.me() {
             let turns = &self.stores.local_reads;
@@ -120,9 +121,28 @@ impl Caller<'_> {
             begun_at: Instant::now(),
             has_failed: false,
         };
+        let reply = async move {
+            tokio::select! {
+                biased;
+                reply = reply => reply,
+                fault = self.await_silence(host), if is_slow => Err(fault),
+            }
+        };
         reply
             .inspect(move |reply| timing.end(reply.is_err()))
             .boxed()
+    }
+
+    /// Tells a host that is gone from one behind a full line, which still answers small requests.
+    async fn await_silence(&self, host: NodeId) -> Fault {
+        let ask = Ask::Call(self.permit.clone(), StoreCall::Position);
+        loop {
+            let reply = request(&*self.stores.env, self.store, host, StoreLane::Urgent, &ask);
+            match reply.await {
+                Err(fault) if fault.code == Code::Deadline => return fault,
+                Ok(_) | Err(_) => sleep(HEDGE_DELAY / 2).await,
+            }
+        }
     }
 }
 

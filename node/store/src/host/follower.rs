@@ -11,7 +11,6 @@ use opus_core::NodeId;
 
 use super::RunningCopy;
 use crate::{
-    environment::lock,
     raft::{Entry, Types, Vote},
     storage::{Row, SnapshotRows, Summary},
     trust::Trust,
@@ -30,6 +29,12 @@ pub(super) struct Transfer {
 }
 
 impl RunningCopy {
+    /// Whether a leader is sending a snapshot, and so has a later revision.
+    pub(crate) fn is_receiving(&self) -> bool {
+        let is_busy = self.incoming.try_lock().map_or(true, |it| it.is_some());
+        is_busy && self.leader().is_ok_and(|node| node != self.env().me())
+    }
+
     /// Messages keep their order if their futures are first polled in that order.
     pub(crate) async fn on_raft(&self, node: NodeId, header: Header, ask: RaftAsk) -> Reply {
         if let Err(reply) = self.transport.admit(node, header) {
@@ -119,7 +124,7 @@ impl RunningCopy {
             .await
             .map_err(io::Error::other)?;
         if !matches!(result, Err(AppendError::HigherVote(_))) {
-            *lock(&self.led_at) = self.env().now();
+            self.renew_loyalty();
         }
         Ok(match result {
             Ok(matched) => RaftAnswer::Appended(matched.map(Into::into)),
@@ -132,6 +137,7 @@ impl RunningCopy {
         if !self.transport.trust().may_support(rpc.last_log_id) {
             return Err(io::Error::other("another host has later entries"));
         }
+        self.drop_silent_leader().await;
         let ballot = if is_trial {
             self.raft.pre_vote(rpc).await
         } else {
@@ -140,7 +146,7 @@ impl RunningCopy {
 
         let ballot = ballot.map_err(io::Error::other)?;
         if ballot.vote_granted && !is_trial {
-            *lock(&self.led_at) = self.env().now();
+            self.renew_loyalty();
         }
         Ok(RaftAnswer::Ballot {
             vote: ballot.vote.into(),
@@ -164,6 +170,10 @@ impl RunningCopy {
         } else if page.number > 0 && *expected != Some(page) {
             return Err(io::Error::other("it lacks the previous page"));
         }
+
+        let applied = summary.as_ref().and_then(|summary| summary.applied);
+        self.compare(vote, applied.map(Into::into).into_iter())
+            .await?;
 
         // The disk goes on if the sender gives up, so the lock must outlive this call. Otherwise
         // the rows of two transfers could mix.

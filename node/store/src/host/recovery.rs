@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, convert::Infallible, io, time::Duration};
 
 use futures::future::join_all;
 use openraft::{RaftLogReader, raft::VoteRequest, storage::RaftLogStorage};
+use opus_core::NodeId;
 use opus_ipc::message::Fault;
 use tokio::time::{sleep, timeout};
 
@@ -28,7 +29,7 @@ impl RunningCopy {
         Ok(Standing {
             vote: vote.map(Into::into),
             last: last.map(Into::into),
-            voters: self.voter_nodes(),
+            voters: self.voters(),
             leads: matches!(confirmed, Ok(Ok(_))),
         })
     }
@@ -54,6 +55,31 @@ impl RunningCopy {
         std::future::pending().await
     }
 
+    /// Of two voters, the other cannot admit a new file alone. But it has every acknowledged write,
+    /// so this file may pass for the oldest backup of the lost one. Returns why the copy restarts.
+    pub(super) async fn replace_lost_voter(&self) -> io::Error {
+        loop {
+            sleep(CONFIRMATION_TIMEOUT).await;
+            let app = self.app().filter(|app| app.table.members().count() == 2);
+            let Some(app) = app.filter(|_| !self.is_voter()) else {
+                continue;
+            };
+
+            for other in app.table.members().filter(|&node| node != self.env().me()) {
+                let standing = self.standing_of(other).await;
+                let lost = standing.and_then(|it| it.lost_voter(self.disk().id(), self.env().me()));
+                if let Some(lost) = lost {
+                    self.transport
+                        .change_trust(Trust::Full, Trust::Doubted(Doubt::Restored));
+                    let cause = "its copy is lost, and it fetches that of the other host";
+                    let restart = io::Error::new(io::ErrorKind::Interrupted, cause);
+                    let changed = self.disk().run(move |disk| disk.succeed(lost)).await;
+                    return changed.err().unwrap_or(restart);
+                }
+            }
+        }
+    }
+
     /// Stops this copy if a leader with `vote` has `entries` in place of those that it has applied.
     pub(super) async fn compare(
         &self,
@@ -71,6 +97,19 @@ impl RunningCopy {
         Ok(())
     }
 
+    async fn standing_of(&self, node: NodeId) -> Option<Standing> {
+        if node == self.env().me() {
+            return self.standing().await.ok();
+        }
+        let reply = self
+            .transport
+            .request(node, StoreLane::Urgent, &Ask::Standing);
+        let Ok(Answer::Standing(standing)) = reply.await else {
+            return None;
+        };
+        Some(standing)
+    }
+
     async fn await_floor(&self) -> Floor {
         loop {
             let Some(app) = self.app() else {
@@ -78,18 +117,7 @@ impl RunningCopy {
                 continue;
             };
 
-            let ask = async |node| {
-                if node == self.env().me() {
-                    return Some((node, self.standing().await.ok()?));
-                }
-                let reply = self
-                    .transport
-                    .request(node, StoreLane::Urgent, &Ask::Standing);
-                let Ok(Answer::Standing(standing)) = reply.await else {
-                    return None;
-                };
-                Some((node, standing))
-            };
+            let ask = async |node| Some((node, self.standing_of(node).await?));
             let answers = join_all(app.table.members().map(ask)).await;
             let answers: BTreeMap<_, _> = answers.into_iter().flatten().collect();
             match floor_of(&app.table, &answers) {

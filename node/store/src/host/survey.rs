@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use futures::future::join_all;
+use openraft::async_runtime::watch::WatchReceiver as _;
 use opus_core::NodeId;
 use opus_ipc::message::Fault;
 use tokio::time::timeout;
@@ -11,10 +12,11 @@ use super::{RunningCopy, no_data};
 use crate::{
     environment::{LinkError, StoreLane},
     raft::CopyId,
+    storage::damaged,
     wire::{Answer, Ask, CopyRole, Reply, Survey, SurveyedMember, unavailable, unexpected},
 };
 
-/// A member that takes longer is shown as down.
+/// A near member that takes longer is shown as down.
 const HELLO_TIMEOUT: Duration = Duration::from_millis(1_200);
 /// Time for the leader's own survey.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -62,8 +64,13 @@ impl RunningCopy {
 
     pub(crate) async fn survey(&self) -> Survey {
         let nodes = self.member_nodes();
-        let greetings = join_all(nodes.iter().map(|&node| self.greet(node)));
-        let confirmed = timeout(HELLO_TIMEOUT, self.read_index());
+        let patience = HELLO_TIMEOUT + 2 * self.round_trip();
+        let greet = async |node| {
+            let greeting = timeout(patience, self.greet(node)).await;
+            greeting.map_err(|_| unavailable(LinkError::Lost))?
+        };
+        let greetings = join_all(nodes.iter().copied().map(greet));
+        let confirmed = timeout(patience, self.read_index());
         let (greetings, confirmed) = tokio::join!(greetings, confirmed);
 
         let voters: BTreeSet<CopyId> = self.raft.voter_ids().collect();
@@ -96,8 +103,6 @@ impl RunningCopy {
 
     /// The nodes of the group and the hosts of the spec.
     pub(super) fn member_nodes(&self) -> BTreeSet<NodeId> {
-        use openraft::async_runtime::watch::WatchReceiver as _;
-
         let members =
             std::sync::Arc::clone(&self.raft.metrics().borrow_watched().membership_config);
         let mut nodes: BTreeSet<_> = members
@@ -112,12 +117,12 @@ impl RunningCopy {
     }
 
     pub(super) async fn greet(&self, node: NodeId) -> Result<Greeting, Fault> {
+        let sent_at = self.env().now();
         let answer = if node == self.env().me() {
             self.hello()?
         } else {
             let reply = self.transport.request(node, StoreLane::Urgent, &Ask::Hello);
-            let reply = timeout(HELLO_TIMEOUT, reply).await;
-            reply.map_err(|_| unavailable(LinkError::Lost))??
+            reply.await.map_err(|fault| unavailable(fault.msg))?
         };
 
         let differs = if let Answer::Hello(_, index, digest, _) = answer {
@@ -133,7 +138,18 @@ impl RunningCopy {
         let Answer::Hello(copy, index, _, is_leading) = answer else {
             return Err(unexpected());
         };
+        let last = self.raft.metrics().borrow_watched().last_log_index;
+        if Some(index) > last && self.voter_nodes() == [self.env().me()] && self.has_data() {
+            // In one history, no copy is ahead of the only voter. This one comes from a backup.
+            let cause = "its copy has later entries than this one";
+            if is_leading {
+                self.disk()
+                    .fail(&damaged("the store has moved on since its backup"));
+            }
+            return Err(unavailable(cause));
+        }
         self.transport.hear(node, copy, None).ok();
+        self.transport.time(node, sent_at);
         Ok(Greeting {
             copy,
             index,

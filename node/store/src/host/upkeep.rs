@@ -1,8 +1,8 @@
-//! The standing tasks of a copy: rounds, greetings, elections, compaction, and following the spec.
+//! The standing tasks of a copy: rounds, greetings, compaction, and following the spec.
 
-use std::{collections::BTreeSet, convert::Infallible, io, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, io, pin::pin, time::Duration};
 
-use futures::future::join_all;
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use openraft::{ChangeMembers, ServerState, async_runtime::watch::WatchReceiver as _};
 use opus_ipc::message::Fault;
 use tokio::time::{sleep, timeout};
@@ -13,7 +13,7 @@ use crate::{
     compaction::last_to_drop,
     environment::lock,
     members::{GroupMember, MemberChange, RaftGroup},
-    raft::{LEADER_SILENCE_MAX, MemberNode},
+    raft::MemberNode,
     trust::{Doubt, Trust},
     wire::{Stamp, unknown},
 };
@@ -25,9 +25,6 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval of a follower's greetings. They compare the copies, and keep its links open, so that an
 /// election needs no dial.
 const GREETING_INTERVAL: Duration = Duration::from_secs(20);
-/// A candidate's wait for its ballots, and the longest draw that keeps two candidates apart.
-const ELECTION_TIME: Duration = Duration::from_secs(1);
-const ELECTION_DRAW_MS: u64 = 300;
 /// Entries that a member may lack when it begins to vote.
 const LAG_MAX: u64 = 128;
 
@@ -38,6 +35,7 @@ impl RunningCopy {
             biased;
             failure = self.maintain() => failure,
             Err(failure) = self.recover() => failure,
+            failure = self.replace_lost_voter() => failure,
             never = self.stand_for_elections() => match never {},
             never = self.serve_rounds() => match never {},
             never = self.greet_members() => match never {},
@@ -129,24 +127,6 @@ impl RunningCopy {
         ))
     }
 
-    #[expect(clippy::infinite_loop, reason = "its caller cancels it")]
-    async fn stand_for_elections(&self) -> Infallible {
-        let started_at = *lock(&self.led_at);
-        loop {
-            let led_at = *lock(&self.led_at);
-            let lease_left = (led_at + LEADER_SILENCE_MAX).saturating_sub(self.env().now());
-            let is_loyal = led_at > started_at && !lease_left.is_zero();
-            let draw = Duration::from_millis(self.env().random() % ELECTION_DRAW_MS);
-            sleep(draw + if is_loyal { lease_left } else { ELECTION_TIME }).await;
-
-            let may_lead = self.transport.trust() == Trust::Full && !self.raft.is_leader();
-            if may_lead && *lock(&self.led_at) == led_at {
-                // `maintain` notices a core that has failed.
-                self.raft.trigger().elect(true).await.ok();
-            }
-        }
-    }
-
     /// Also shows a core that has panicked, which its metrics do not.
     async fn compact(&self) -> Result<(), openraft::errors::Fatal<crate::raft::Types>> {
         self.raft.is_initialized().await?;
@@ -198,9 +178,9 @@ impl RunningCopy {
         }
     }
 
-    #[expect(clippy::infinite_loop, reason = "its caller cancels it")]
     async fn greet_members(&self) -> Infallible {
         let mut all_due_at = Duration::ZERO;
+        let (mut asked, mut greetings) = (BTreeSet::new(), FuturesUnordered::new());
         loop {
             let now = self.env().now();
             let mut nodes = self.member_nodes();
@@ -214,8 +194,20 @@ impl RunningCopy {
                 nodes.clear();
             }
 
-            join_all(nodes.into_iter().map(|node| self.greet(node))).await;
-            sleep(SEARCH_INTERVAL).await;
+            // A silent node must not delay the search for the others.
+            for node in nodes.into_iter().filter(|&node| asked.insert(node)) {
+                greetings.push(self.greet(node).map(move |_| node));
+            }
+            let mut pause = pin!(sleep(SEARCH_INTERVAL));
+            loop {
+                tokio::select! {
+                    biased;
+                    Some(node) = greetings.next() => {
+                        asked.remove(&node);
+                    }
+                    () = &mut pause => break,
+                }
+            }
         }
     }
 
@@ -241,11 +233,12 @@ impl RunningCopy {
         };
 
         // The members follow the log, so a leader with an older spec undoes nothing.
-        let is_outdated = settings.version == 0 || !settings.agree_with(&app.table);
+        let is_deployed = settings.version == 0 && app.version > 0;
+        let is_outdated = is_deployed || !settings.agree_with(&app.table);
         if app.version >= settings.version && is_outdated {
             let settings = Settings::new(&app.table, app.version);
             return self
-                .commit(&Command::Configure(settings))
+                .commit(&[Command::Configure(settings)])
                 .await
                 .map(|_| true);
         }

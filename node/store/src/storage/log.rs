@@ -23,7 +23,7 @@ use crate::raft::{Entry, EntryForm, LogId, LogIdForm, Types, Vote, VoteForm};
 const BATCH_BYTES_MAX: usize = 256 << 10;
 
 const VOTE_ROW: &[u8] = b"vote";
-const PURGED_ROW: &[u8] = b"purged";
+pub(super) const PURGED_ROW: &[u8] = b"purged";
 
 /// The log of one copy. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -20,14 +20,14 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::{
-    Commit, Disk, INCOMING, JournalRecord, LOG, ROWS, ReadView, Row, Scan, Scans, damaged, get,
-    io_error, log, put, seal,
-    view::{pack, stored_value},
+    Commit, Disk, INCOMING, JournalRecord, LOG, PAGE_ROWS_MAX, ROWS, ReadView, Row, Scan, Scans,
+    damaged, get, io_error, log, put, seal,
+    view::{pack, stored_value, value_length},
 };
 use crate::{
     command::{Command, OUTCOME_WINDOW, StoreTotals, Write, WriteId, WriteOutcome, decide},
     environment::lock,
-    key::{OUTCOME_ROW, SECRET_ROW, SUMMARY_ROW},
+    key::{EntryKey, OUTCOME_ROW, RowRange, SECRET_ROW, SUMMARY_ROW},
     raft::{Entry, EntryForm, LogId, LogIdForm, MembershipForm, SnapshotMeta, Types},
     wire,
 };
@@ -186,6 +186,21 @@ impl<'a> ChangedRows<'a> {
         Ok(())
     }
 
+    fn remove_all(&mut self, range: &RowRange) -> io::Result<()> {
+        let (scans, summary) = (self.scans, &mut self.summary);
+        let removed = self.table.retain_in(range.bounds(), |row, sealed| {
+            scans.save(row, Some(sealed));
+            summary.digest = summary.digest.wrapping_sub(digest_of(row, Some(sealed)));
+            if let Some(key) = EntryKey::from_row(row) {
+                summary
+                    .totals
+                    .replace(&key, Some(value_length(sealed)), None);
+            }
+            false
+        });
+        removed.map_err(io_error)
+    }
+
     /// Removes the outcomes of the writes that have expired, and stores the summary.
     fn finish(mut self) -> io::Result<Summary> {
         if let Some(floor) = self.summary.index().checked_sub(OUTCOME_WINDOW) {
@@ -247,7 +262,7 @@ impl RaftStateMachine<Types> for Machine {
             while let Some(after) = next {
                 let is_first = after.is_empty();
                 let page = scan
-                    .page(&after)?
+                    .page(&after, PAGE_ROWS_MAX)?
                     .map_err(|fault| io::Error::other(fault.msg))?;
                 self.receive(is_first, page.rows).await?;
                 next = page.next;
@@ -276,7 +291,10 @@ impl RaftSnapshotBuilder<Types> for Machine {
     type SnapshotData = SnapshotRows;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let scan = self.disk.run(Scan::open).await?;
+        let scan = self
+            .disk
+            .run(|disk| Scan::open(disk, RowRange::all()))
+            .await?;
         Ok(Snapshot {
             meta: scan.summary.meta()?,
             snapshot: SnapshotRows::Scan(Arc::new(scan)),
@@ -326,7 +344,7 @@ pub(super) fn add_digest(writing: &WriteTransaction) -> io::Result<()> {
 }
 
 /// A row's part of [`Summary::digest`].
-fn digest_of(row: &[u8], sealed: Option<&[u8]>) -> u64 {
+pub(super) fn digest_of(row: &[u8], sealed: Option<&[u8]>) -> u64 {
     let checksum = sealed
         .and_then(<[u8]>::last_chunk)
         .filter(|_| *row >= [SECRET_ROW][..]);
@@ -373,6 +391,9 @@ fn apply_write(rows: &mut ChangedRows<'_>, write: &Write, index: u64) -> io::Res
             for (key, value) in effect.values {
                 let row = key.row();
                 rows.set(&row, value.map(|value| pack(&row, rev, &value)).as_deref())?;
+            }
+            if let Some(prefix) = write.deleted_prefix() {
+                rows.remove_all(&RowRange::of(prefix, None))?;
             }
             WriteOutcome::Done { rev, sums }
         }

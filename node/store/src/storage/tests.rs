@@ -14,6 +14,7 @@ use opus_core::{NodeId, OverlayId};
 use tempfile::TempDir;
 
 use super::*;
+use crate::key::RowRange;
 use crate::{
     LinkError, StoreId, StoreLane,
     command::{Change, Command, OUTCOME_WINDOW, Settings, Write, WriteId},
@@ -186,7 +187,7 @@ async fn duplicate_counts_once_however_late_and_old_outcomes_go() {
     let view = ReadView::open(&disk).unwrap();
     let values = view.values(&[key()]).unwrap().unwrap().values;
     assert_eq!(values[0].as_ref().unwrap().value, "1");
-    let page = Scan::open(&disk).unwrap().page(&[]);
+    let page = Scan::open(&disk, RowRange::all()).unwrap().page(&[], 9);
     assert_eq!(
         page.unwrap().unwrap().rows.len(),
         2,
@@ -321,10 +322,13 @@ async fn scan_keeps_its_revision_while_all_rows_change() {
         change(name, Some(0)).await;
     }
 
-    let (scan, mut expected) = (Scan::open(&disk).unwrap(), Vec::new());
-    let (quiet, mut next) = (Scan::open(&disk).unwrap(), Some(Bytes::new()));
+    let (scan, mut expected) = (Scan::open(&disk, RowRange::all()).unwrap(), Vec::new());
+    let (quiet, mut next) = (
+        Scan::open(&disk, RowRange::all()).unwrap(),
+        Some(Bytes::new()),
+    );
     while let Some(after) = next {
-        let page = quiet.page(&after).unwrap().unwrap();
+        let page = quiet.page(&after, 9).unwrap().unwrap();
         expected.extend(page.rows);
         next = page.next;
     }
@@ -339,10 +343,11 @@ async fn scan_keeps_its_revision_while_all_rows_change() {
             )
             .await;
         }
-        let page = scan.page(&after).unwrap().unwrap();
+        let page = scan.page(&after, 9).unwrap().unwrap();
+        scan.release(after);
         rows.extend(page.rows);
         next = page.next;
     }
     assert!(round > 2 && rows == expected);
-    assert!(scan.page(&[]).unwrap().is_err());
+    assert!(scan.page(&[], 9).unwrap().is_err());
 }

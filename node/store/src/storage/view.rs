@@ -1,16 +1,16 @@
 //! One revision of the replicated rows, for a short read.
 
-use std::{io, ops::Bound, sync::Arc};
+use std::{io, sync::Arc};
 
 use bytes::Bytes;
 use opus_ipc::message::{
     Fault,
-    state::{CALL_BYTES_MAX, LIST_KEYS_MAX, StateEntry, StateKeys, StateValue, StateValues},
+    state::{CALL_BYTES_MAX, StateEntry, StatePage, StateValue, StateValues},
 };
 use redb::{ReadOnlyTable, ReadableTable};
 
-use super::{Disk, ROWS, Row, Summary, damaged, get, io_error, seal, unseal};
-use crate::key::{EntryKey, SUMMARY_ROW, check_size};
+use super::{CHECKSUM_BYTES, Disk, ROWS, Row, Summary, damaged, get, io_error, seal, unseal};
+use crate::key::{EntryKey, RowRange, SUMMARY_ROW, check_size};
 
 /// A read transaction. Its methods block. While it exists, the file cannot reuse changed pages.
 pub(crate) struct ReadView {
@@ -43,53 +43,31 @@ impl ReadView {
         Ok(Ok(StateValues::new(self.summary.totals.rev, values)))
     }
 
-    /// The keys that begin with `prefix`, and follow `after`.
-    pub(crate) fn keys(
-        &self,
-        prefix: &EntryKey,
-        after: Option<&EntryKey>,
-    ) -> io::Result<StateKeys> {
-        let (first, after) = (prefix.row(), after.map(EntryKey::row));
-        let start = match &after {
-            Some(after) if *after >= first => Bound::Excluded(&after[..]),
-            Some(_) | None => Bound::Included(&first[..]),
-        };
-
-        let mut keys = Vec::new();
-        for stored in self
-            .rows
-            .range((start, Bound::Unbounded))
-            .map_err(io_error)?
-        {
-            let (row, _) = stored.map_err(io_error)?;
-            if !row.value().starts_with(&first) {
-                break;
-            } else if keys.len() == LIST_KEYS_MAX {
-                return Ok(StateKeys::new(keys, true));
-            }
-            keys.push(key_of(row.value())?.name);
-        }
-        Ok(StateKeys::new(keys, false))
-    }
-
     pub(crate) fn secrets(&self) -> io::Result<Vec<(String, Bytes)>> {
-        let mut secrets = Vec::new();
-        for name in self.keys(&EntryKey::secret(String::new()), None)?.keys {
-            let stored = stored_value(&self.rows, &EntryKey::secret(name.clone()))?;
-            secrets.extend(stored.map(|stored| (name, stored.value)));
-        }
-        Ok(secrets)
+        let range = RowRange::of(&EntryKey::secret(String::new()), None);
+        let secrets = self.rows.range(range.bounds()).map_err(io_error)?;
+        let secrets = secrets.map(|stored| {
+            let (row, sealed) = stored.map_err(io_error)?;
+            let secret = unpack(row.value(), sealed.value())?;
+            Ok((key_of(row.value())?.name, secret.value))
+        });
+        secrets.collect()
     }
 }
 
-/// A secret or a key of an export.
-pub(crate) fn entry_of((row, sealed): &Row) -> io::Result<StateEntry> {
-    let key = key_of(row)?;
-    Ok(StateEntry::new(
-        key.bucket,
-        key.name,
-        unpack(row, sealed)?.value,
-    ))
+/// A page of an export, without its origin. It names the entries whose values are damaged.
+pub(crate) fn export_page(rows: &[Row]) -> StatePage {
+    let mut page = StatePage::default();
+    for (row, sealed) in rows {
+        let unreadable = || EntryKey::in_bucket(None, String::from_utf8_lossy(row).into_owned());
+        let key = EntryKey::from_row(row).unwrap_or_else(unreadable);
+        let entry = |value| StateEntry::new(key.bucket, key.name, value);
+        match unpack(row, sealed) {
+            Ok(stored) => page.entries.push(entry(stored.value)),
+            Err(_) => page.lost.push(entry(Bytes::new())),
+        }
+    }
+    page
 }
 
 pub(super) fn stored_value(
@@ -107,7 +85,13 @@ pub(super) fn pack(row: &[u8], rev: u64, value: &[u8]) -> Vec<u8> {
     seal(row, [&rev.to_be_bytes(), value].concat())
 }
 
-fn unpack(row: &[u8], sealed: &[u8]) -> io::Result<StateValue> {
+pub(super) const fn value_length(sealed: &[u8]) -> usize {
+    sealed
+        .len()
+        .saturating_sub(size_of::<u64>() + CHECKSUM_BYTES)
+}
+
+pub(crate) fn unpack(row: &[u8], sealed: &[u8]) -> io::Result<StateValue> {
     let parts = unseal(row, sealed)?.split_first_chunk();
     let (rev, value) = parts.ok_or_else(|| damaged("a value has no revision"))?;
 
@@ -115,6 +99,6 @@ fn unpack(row: &[u8], sealed: &[u8]) -> io::Result<StateValue> {
     Ok(StateValue::new(value, u64::from_be_bytes(*rev)))
 }
 
-fn key_of(row: &[u8]) -> io::Result<EntryKey> {
+pub(crate) fn key_of(row: &[u8]) -> io::Result<EntryKey> {
     EntryKey::from_row(row).ok_or_else(|| damaged("a key is malformed"))
 }

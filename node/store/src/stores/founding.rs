@@ -1,27 +1,36 @@
 //! The steps before a table is deployed: the hosts' consent, a new group and its first entries.
+//!
+//! A restore also passes its group to the hosts. Until then the old generation serves, so no store
+//! ever depends on the owner's node.
 
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use opus_apps::StateTable;
+use opus_apps::{AppKind, PeerName, Permit, Spec, StateRight, StateTable};
 use opus_core::{NodeId, OverlayId};
 use opus_ipc::message::{Code, Fault, state::StateEntry};
 use tokio::time::{Instant, sleep};
 
 use super::Stores;
 use crate::{
-    app::StoreId,
+    app::{StoreApp, StoreId},
     command::{Change, Settings, Write, WriteOutcome},
     environment::{LinkError, StoreLane, lock},
     keeper::Keeper,
     key::EntryKey,
     transport::request,
-    wire::{self, Answer, Ask, unavailable},
+    wire::{self, Answer, Ask, Reply, StagedStore, unavailable},
 };
 
 /// Time to reach a new host, which may need a lookup and a circuit.
 const CONSENT_PATIENCE: Duration = Duration::from_secs(15);
 const CONSENT_RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// A group that this node has founded, or has joined before its spec.
+pub(super) struct FoundedGroup {
+    pub(super) used_at: Duration,
+    table: StateTable,
+}
 
 impl Stores {
     /// Asks other nodes whether they would host a store. Returns each refusal, with its host.
@@ -74,7 +83,7 @@ impl Stores {
             return Err(exists());
         }
 
-        lock(&self.founded).insert(store, self.env.now());
+        self.keep_founded(store, table);
         let keeper = Keeper::start(Arc::clone(&self.env), store, None);
         let mut state = keeper.state();
         lock(&self.copies).insert(store, keeper);
@@ -89,16 +98,7 @@ impl Stores {
 
     /// Adds entries to a group that this node has founded, before its spec is deployed.
     pub async fn load(&self, store: StoreId, entries: Vec<StateEntry>) -> Result<(), Fault> {
-        match lock(&self.founded).get_mut(&store) {
-            Some(used_at) => *used_at = self.env.now(),
-            None => {
-                return Err(Fault::new(
-                    Code::NotFound,
-                    "this node is founding no such group",
-                ));
-            }
-        }
-
+        self.founded_table(store)?;
         let host = self.host(store)?;
         if let Some(keeper) = lock(&self.copies).get(&store) {
             keeper.mark_loaded();
@@ -118,14 +118,111 @@ impl Stores {
         };
         write.check()?;
 
-        let Answer::Written(_, outcome) = host.propose(write).await? else {
+        let Answer::Written(_, mut outcomes) = host.propose(vec![write]).await? else {
             return Err(wire::unexpected());
         };
-        match outcome {
-            WriteOutcome::Done { .. } => Ok(()),
-            WriteOutcome::Refused(fault) => Err(fault),
-            WriteOutcome::Expired => Err(wire::unexpected()),
+        match outcomes.pop() {
+            Some(WriteOutcome::Done { .. }) => Ok(()),
+            Some(WriteOutcome::Refused(fault)) => Err(fault),
+            Some(WriteOutcome::Expired) | None => Err(wire::unexpected()),
         }
+    }
+
+    /// Passes a founded group to the hosts of its table. `permit` is the owner's, for this node.
+    ///
+    /// Errors: `busy` until they alone vote, or `unavailable` if one of them is missing. The call
+    /// must be repeated, or the hosts give the group up.
+    pub async fn hand_over(
+        &self,
+        store: StoreId,
+        name: String,
+        owner: [u8; 32],
+        permit: Permit,
+    ) -> Result<(), Fault> {
+        let table = self.founded_table(store)?;
+        let staged = StagedStore {
+            name,
+            owner: NodeId(owner),
+            table: table.clone(),
+        };
+        let app = Arc::new(staged.app()?);
+        if let Some(keeper) = lock(&self.copies).get(&store) {
+            keeper.mark_loaded();
+            keeper.set_app(&app);
+        }
+
+        let ask = &Ask::Join(permit, Box::new(staged));
+        let join = async |host: NodeId| {
+            let reply = if host == self.env.me() {
+                self.host(store)?.standing().await.map(Answer::Standing)
+            } else {
+                request(&*self.env, store, host, StoreLane::Calls, ask).await
+            };
+            match reply {
+                Ok(Answer::Standing(standing)) => Ok(standing.has_taken_over(&table)),
+                Ok(_) => Err(wire::unexpected()),
+                Err(fault) => Err(unavailable(format!("{}: {}", PeerName(host), fault.msg))),
+            }
+        };
+
+        let replies = join_all(table.hosts.iter().map(|host| host.0).map(join)).await;
+        let replies: Vec<bool> = replies.into_iter().collect::<Result<_, _>>()?;
+        let busy = || Fault::new(Code::Busy, "the hosts are receiving the store");
+        replies.contains(&true).then_some(()).ok_or_else(busy)
+    }
+
+    /// Starts or keeps a copy of the group that `founder` hands over.
+    pub(super) async fn join(
+        &self,
+        founder: NodeId,
+        store: StoreId,
+        permit: &Permit,
+        staged: StagedStore,
+    ) -> Reply {
+        let app = Arc::new(staged.app()?);
+        let known = self.app(store.overlay);
+        let right = known
+            .as_ref()
+            .unwrap_or(&app)
+            .right_by(&*self.env, founder, permit)?;
+        if right != StateRight::Own || app.id() != store || !app.table.has_host(self.env.me()) {
+            return Err(Fault::new(
+                Code::Denied,
+                "only the owner may restore a store",
+            ));
+        }
+
+        if self.state_of(store).is_err() {
+            let table = &app.table;
+            self.consent(store, app.owner, table.generation, table.bytes_max)
+                .await?;
+        }
+        self.keep_founded(store, &app.table);
+        let start = || Keeper::start(Arc::clone(&self.env), store, Some(app));
+        let mut state = lock(&self.copies)
+            .entry(store)
+            .or_insert_with(start)
+            .state();
+
+        state.wait_for(|state| !state.is_starting()).await.ok();
+        self.host(store)?.standing().await.map(Answer::Standing)
+    }
+
+    fn keep_founded(&self, store: StoreId, table: &StateTable) {
+        let group = FoundedGroup {
+            used_at: self.env.now(),
+            table: table.clone(),
+        };
+        lock(&self.founded).insert(store, group);
+    }
+
+    /// Also keeps the group for longer.
+    fn founded_table(&self, store: StoreId) -> Result<StateTable, Fault> {
+        let mut founded = lock(&self.founded);
+        let unknown = || Fault::new(Code::NotFound, "this node is founding no such group");
+        let group = founded.get_mut(&store).ok_or_else(unknown)?;
+        group.used_at = self.env.now();
+        Ok(group.table.clone())
     }
 
     pub(super) async fn consent(
@@ -148,5 +245,18 @@ impl Stores {
 
         let consent = self.env.consent(store.overlay, owner, bytes_max).await;
         consent.map_err(|cause| Fault::new(Code::Quota, cause))
+    }
+}
+
+impl StagedStore {
+    /// An application of version 0, which any spec replaces.
+    fn app(&self) -> Result<StoreApp, Fault> {
+        let spec = (self.table.check()).and_then(|()| Spec::new(&self.name, AppKind::Service, 1));
+        Ok(StoreApp {
+            owner: self.owner.0,
+            spec: spec.map_err(|error| Fault::new(Code::BadRequest, error.to_string()))?,
+            table: self.table.clone(),
+            version: 0,
+        })
     }
 }

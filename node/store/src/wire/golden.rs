@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use openraft::{EntryPayload, impls::leader_id_adv::LeaderId};
-use opus_apps::{PermitClaim, PermitRole};
+use opus_apps::{PeerName, PermitClaim, PermitRole};
 use opus_core::{OverlayId, testing::Golden};
-use opus_ipc::message::state::{StateEntry, StateValue};
+use opus_ipc::message::state::StateValue;
 
 use super::*;
 use crate::{
@@ -14,6 +14,12 @@ use crate::{
 };
 
 const NODE: NodeId = NodeId([20; 32]);
+const CURSOR: RangeCursor = RangeCursor {
+    host: NODE,
+    range: 1,
+    is_export: true,
+    number: 2,
+};
 const STAMP: Stamp = Stamp(21, 22);
 
 #[test]
@@ -29,11 +35,6 @@ fn requests_keep_their_golden_bytes() {
         until_s: Some(2),
     };
     let permit = Permit::sign(claim, "notes", "main", &[3; 32]);
-    let cursor = ExportCursor {
-        host: NODE,
-        export: 1,
-        after: "row".into(),
-    };
 
     Golden::new("state-requests")
         .value::<Request>("Request", &(store, Ask::Hello))
@@ -43,43 +44,51 @@ fn requests_keep_their_golden_bytes() {
                 RaftAsk::Append(vote(), None, vec![], None),
             ),
             Ask::Hello,
-            Ask::Propose(write()),
+            Ask::Propose(vec![write()]),
             Ask::ReadIndex,
             Ask::Survey,
             Ask::Standing,
-            Ask::Call(Some(permit), StoreCall::Position),
+            Ask::Call(Some(permit.clone()), StoreCall::Position),
             Ask::Consent {
                 owner: NODE,
                 generation: 1,
                 bytes_max: 2,
             },
+            Ask::Join(permit, staged().into()),
         ])
         .variants(&raft_asks())
         .variants(&[
             StoreCall::Position,
-            StoreCall::Write(write()),
+            StoreCall::Write(vec![write()]),
             StoreCall::Read {
                 query: Query::Secrets,
                 age: Age::Local,
                 after: 1,
             },
             StoreCall::Survey,
-            StoreCall::Export {
+            StoreCall::Range {
+                range: Range::Export,
                 age: Age::Local,
-                cursor: Some(cursor),
+                after: 1,
+            },
+            StoreCall::Page {
+                cursor: CURSOR,
+                number: 3,
             },
         ])
+        .variants(&ranges())
         .variants(&[
             Query::Values(vec![key(), EntryKey::secret("token".to_owned())]),
-            Query::Keys {
-                prefix: key(),
-                after: Some(key()),
-            },
             Query::Secrets,
         ])
         .variants(&[Age::Within(Some(1)), Age::Within(None), Age::Local])
         .variants(&[Command::Write(write()), Command::Configure(settings())])
-        .variants(&[Change::Set("value".into()), Change::Delete, Change::Add(-1)])
+        .variants(&[
+            Change::Set("value".into()),
+            Change::Delete,
+            Change::Add(-1),
+            Change::DeletePrefix,
+        ])
         .check();
 }
 
@@ -109,6 +118,34 @@ fn replies_keep_their_golden_bytes() {
         ])
         .variants(&[CopyRole::Leader, CopyRole::Follower, CopyRole::Joining])
         .check();
+}
+
+fn staged() -> StagedStore {
+    StagedStore {
+        name: "notes".to_owned(),
+        owner: NODE,
+        table: StateTable {
+            generation: 1,
+            group: 2,
+            hosts: vec![PeerName(NODE)],
+            former: Vec::new(),
+            node: PeerName(NODE),
+            staleness_ms: None,
+            bytes_max: 3,
+        },
+    }
+}
+
+fn ranges() -> [Range; 2] {
+    [
+        Range::Export,
+        Range::Keys {
+            prefix: key(),
+            after: Some(key()),
+            has_values: true,
+            is_whole: true,
+        },
+    ]
 }
 
 fn raft_asks() -> [RaftAsk; 4] {
@@ -153,14 +190,15 @@ fn raft_asks() -> [RaftAsk; 4] {
     ]
 }
 
-fn answers() -> [Answer; 15] {
+fn answers() -> [Answer; 14] {
     let values = StateValues::new(2, vec![Some(StateValue::new("value".into(), 1)), None]);
-    let keys = StateKeys::new(vec!["key".to_owned()], true);
-
-    let mut page = StatePage::default();
-    (page.generation, page.rev, page.bytes_max) = (1, 2, 3);
-    page.entries = vec![StateEntry::new(key().bucket, key().name, "value".into())];
-    page.next = Some("row".into());
+    let page = RangePage {
+        generation: 1,
+        rev: 2,
+        bytes_max: 3,
+        rows: vec![("row".into(), "value".into())],
+        next: Some(CURSOR),
+    };
 
     let states = [Ok((CopyRole::Leader, 1)), Err("down".to_owned())];
     let members = states.map(|state| SurveyedMember { node: NODE, state });
@@ -178,14 +216,13 @@ fn answers() -> [Answer; 15] {
         Answer::Standing(Standing {
             vote: Some(vote()),
             last: Some(log_id(1).into()),
-            voters: vec![NODE],
+            voters: vec![(1, NODE)],
             leads: true,
         }),
         Answer::Hello(1, 2, 3, true),
         Answer::Index(1),
-        Answer::Written(1, WriteOutcome::Expired),
+        Answer::Written(1, vec![WriteOutcome::Expired]),
         Answer::Values(values),
-        Answer::Keys(keys),
         Answer::Secrets(vec![("token".to_owned(), "value".into())]),
         Answer::Survey(survey.into()),
         Answer::Page(page),

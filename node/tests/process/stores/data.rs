@@ -40,6 +40,10 @@ async fn values_counters_and_conditions_work_from_the_shell() {
     let listed = own_json(&bench, "state list api --local").await;
     assert_eq!(listed, json!({"keys": ["n", "user/ada"]}));
     assert_eq!(own_json(&bench, "state show api").await["keys"], 3);
+
+    own(&bench, "state delete api user/ --prefix").await;
+    assert_eq!(own(&bench, "state list api").await, "n\n");
+    assert_has(&own(&bench, "limit").await, "reserved for stores");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -124,7 +128,7 @@ async fn other_nodes_get_only_the_right_of_their_permit() {
 }
 
 /// Runs a command at the node `g`, without the owner's default key.
-async fn as_stranger(bench: &Bench, line: &str) -> Output {
+pub(super) async fn as_stranger(bench: &Bench, line: &str) -> Output {
     let mut command = bench.command(&format!("--socket g/s {line}"));
     command.env("HOME", bench.path("g/home"));
     ends(line, command.output()).await.unwrap()

@@ -4,7 +4,10 @@ use std::{fs, process::Stdio};
 
 use tokio::{io::AsyncReadExt, process::Child};
 
-use super::{AT_OWNER, HOSTING, feed, host_flags, own, own_fails, own_json, table, with_store};
+use super::{
+    AT_OWNER, HOSTING, data::as_stranger, feed, host_flags, own, own_fails, own_json, table,
+    with_store,
+};
 use crate::bench::{Bench, assert_has, code, errors, noise, until};
 
 async fn export(bench: &Bench, flags: &str) -> Vec<u8> {
@@ -99,19 +102,105 @@ async fn last_host_brings_the_store_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn backup_of_a_node_neither_has_nor_harms_its_stores() {
+async fn backup_brings_back_a_store_whose_only_host_is_lost() {
     let (bench, mut node) = with_store("").await;
-    own(&bench, "state set api k swordfish").await;
-
-    let saved = bench.run(&format!("{AT_OWNER} backup node.bak")).await;
-    assert_has(&errors(&saved), "state export");
-    let file = fs::read(bench.path("node.bak")).unwrap();
-    assert!(!String::from_utf8_lossy(&file).contains("swordfish"));
-
+    feed(&bench, "secret set api TOKEN", b"swordfish").await;
+    own(&bench, "state set api k running").await;
+    own(&bench, "backup running.bak").await;
+    let later = own_json(&bench, "state set api k stopped").await["rev"].take();
     node.stop().await;
-    bench.text("--data-dir a/d restore node.bak").await;
+    bench.text("--data-dir a/d backup stopped.bak").await;
+
+    // A copy that the node still has is later than any backup.
+    for (file, value, is_lost) in [
+        ("running.bak", "stopped", false),
+        ("running.bak", "running", true),
+        ("stopped.bak", "stopped", true),
+    ] {
+        if is_lost {
+            fs::remove_dir_all(bench.path("a/d")).unwrap();
+        }
+        bench.text(&format!("--data-dir a/d restore {file}")).await;
+        node.start().await;
+        assert_eq!(own(&bench, "state get api k").await, value);
+        assert_eq!(own(&bench, "secret list api").await, "TOKEN\n");
+        if is_lost {
+            own_fails(
+                &bench,
+                &format!("state set api k x --if-rev {later}"),
+                1,
+                "exists",
+            )
+            .await;
+        }
+        own(&bench, "state add api n").await;
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn backup_keeps_the_export_of_a_store_with_other_hosts() {
+    let (bench, mut node) = with_store("").await;
+    let mut other = bench.join("g", &node, HOSTING).await;
+    let hosts = host_flags(&[&node, &other]).await;
+    own(&bench, &format!("state create api {hosts}")).await;
+    own(&bench, "state set api k saved").await;
+    own(&bench, "backup node.bak").await;
+    let without_key = as_stranger(&bench, "state export api").await;
+    assert_has(&String::from_utf8_lossy(&without_key.stdout), "saved");
+
+    other.kill().await;
+    node.stop().await;
+    fs::remove_dir_all(bench.path("a/d")).unwrap();
+    let restored = errors(&bench.run("--data-dir a/d restore node.bak").await);
     node.start().await;
-    assert_eq!(own(&bench, "state get api k").await, "swordfish");
+    own_fails(&bench, "state get api k", 6, "majority").await;
+
+    let (_, command) = restored.split_once("run: opus-node ").unwrap();
+    let (command, _) = command.split_once(" --host").unwrap();
+    own(
+        &bench,
+        &format!("{command} {} --yes", host_flags(&[&node]).await),
+    )
+    .await;
+    assert_eq!(own(&bench, "state get api k").await, "saved");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn export_rescues_all_but_a_damaged_value() {
+    let (bench, mut node) = with_store("").await;
+    let hosts = host_flags(&[&node]).await;
+    own(&bench, "state set api good intact").await;
+    own(&bench, "state set api bad swordfish").await;
+    // A start writes the journal's entries into the database.
+    node.stop().await;
+    node.start().await;
+    own(&bench, "state set api later intact").await;
+    node.stop().await;
+
+    let files = fs::read_dir(bench.path("a/d/stores")).unwrap().flatten();
+    let mut files = files.map(|file| file.path());
+    let path = files
+        .find(|path| path.extension().is_some_and(|end| end == "redb"))
+        .unwrap();
+    let mut content = fs::read(&path).unwrap();
+    while let Some(at) = content.windows(9).position(|bytes| bytes == b"swordfish") {
+        content[at] ^= 1;
+    }
+    fs::write(path, content).unwrap();
+    node.start().await;
+
+    own_fails(
+        &bench,
+        "state export api --out saved",
+        1,
+        "lost the key \"bad\"",
+    )
+    .await;
+    own(&bench, &format!("state restore api saved {hosts} --yes")).await;
+    assert_eq!(own(&bench, "state list api").await, "good\nlater\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -165,7 +254,7 @@ async fn stalled_export_keeps_its_revision_and_no_pages() {
 
     // Twice the limit.
     for _ in 0..300 {
-        let set = feed(&bench, "state set api 5 -", &[b'x'; 200_000]).await;
+        let set = feed(&bench, "state set api 5 -", &vec![b'x'; 200_000]).await;
         assert_eq!(code(&set), 0, "{}", errors(&set));
     }
     let files = fs::read_dir(bench.path("a/d/stores")).unwrap().flatten();

@@ -9,13 +9,13 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 
 use super::StateOp;
 
-const VERBS: [&str; 3] = ["set", "delete", "add"];
+const VERBS: [&str; 4] = ["set", "delete", "delete_prefix", "add"];
 
 /// The names of an operation's value. All but the first are for `add` only.
 const VALUE_NAMES: [&str; 4] = ["value", "delta", "by", "amount"];
 
-const FORMS: &str = "an operation is {op: \"set\", key, value}, {op: \"delete\", key} \
-                     or {op: \"add\", key, value}";
+const FORMS: &str = "an operation is {op: \"set\", key, value}, {op: \"delete\", key}, \
+                     {op: \"delete_prefix\", key} or {op: \"add\", key, value}";
 
 impl<'de> Deserialize<'de> for StateOp {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
@@ -45,6 +45,7 @@ fn operation(Parts { verb, key, value }: Parts) -> Result<StateOp, &'static str>
     match (verb.as_str(), value) {
         ("set", Some(value)) => bytes(value).map(|value| StateOp::Set { key, value }),
         ("delete", None) => Ok(StateOp::Delete { key }),
+        ("delete_prefix", None) => Ok(StateOp::DeletePrefix { key }),
         ("add", Some(value)) => amount(&value).map(|value| StateOp::Add { key, value }),
         _ => Err(FORMS),
     }

@@ -1,13 +1,13 @@
 //! The benchmark of the store: three nodes beside three members of etcd, in one run.
 //!
 //! Both keep their data in `TMPDIR`, and each client runs on the host of its server. The case
-//! prints its figures as they arrive, and fails at the end if one misses its aim. The aims refer to
-//! etcd's HTTP interface.
+//! prints its figures as they arrive, and fails at the end if one misses its aim.
 
 use std::{env, net::TcpStream, path::PathBuf, time::Duration};
 
 use anyhow::{Context, ensure};
 use opus_harness::{poll_for, scaled};
+use rand::{RngExt, SeedableRng, rngs::ChaCha8Rng};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout},
@@ -21,6 +21,7 @@ use super::{Store, volunteer};
 use crate::{
     Bed, Line,
     bed::{PATIENCE, directory},
+    cases::number_in,
     run::print,
     sandbox,
     usage::memory_kib,
@@ -31,6 +32,10 @@ mod members;
 
 /// Names a component that answers `PUT` and `GET` of `/kv/KEY` from its store.
 const COMPONENT_VARIABLE: &str = "OPUS_KV_COMPONENT";
+
+/// Names the number of keys during the loads.
+const KEYS_VARIABLE: &str = "OPUS_KEYS";
+const KEYS: u64 = 20_000;
 
 const STRICT: MeasuredStore = MeasuredStore {
     name: "strict",
@@ -95,8 +100,12 @@ pub(crate) async fn compare(bed: &mut Bed, _: Duration) -> anyhow::Result<Durati
 
     let mut near = Sides::start(bed, ["p1", "p2", "p3"], ["e1", "e2", "e3"], Line::V4).await?;
     near.idle(bed, &mut misses).await?;
-    let store = Store::create(bed, STRICT.name, &near.nodes, "").await?;
-    near.throughput(bed, &store, &mut misses).await?;
+    let store = STRICT.start(bed, &near.nodes, component.as_ref()).await?;
+    LAX.start(bed, &near.nodes, component.as_ref()).await?;
+    let keys = number_in(KEYS_VARIABLE, KEYS)?;
+    near.fill(bed, &store, keys).await?;
+    near.throughput(bed, &store, (keys, component.is_some()), &mut misses)
+        .await?;
     let pause = near.pauses(bed, &store, &mut misses).await?;
     for host in near.nodes {
         bed.crash(host).await?;
@@ -128,7 +137,7 @@ impl Sides {
 
         let etcd = Members::start(bed, members)?;
         for host in nodes {
-            bed.start(host, volunteer(nodes[0]).with("--set=limits.disk=4GiB"))
+            bed.start(host, volunteer(nodes[0]).with("--set=limits.disk=8GiB"))
                 .await?;
         }
         bed.ready().await?;
@@ -181,33 +190,49 @@ impl Sides {
         Ok(())
     }
 
+    async fn fill(&self, bed: &Bed, store: &Store, keys: u64) -> anyhow::Result<()> {
+        for interface in [Interface::Ipc, Interface::EtcdHttp] {
+            let leader = self.leader(bed, store, interface).await?;
+            Door::open(bed, leader, interface, 0)
+                .await?
+                .fill(keys)
+                .await?;
+        }
+        row("keys", "", &keys.to_string());
+        Ok(())
+    }
+
     async fn throughput(
         &self,
         bed: &Bed,
         store: &Store,
+        (keys, has_component): (u64, bool),
         misses: &mut Misses,
     ) -> anyhow::Result<()> {
-        let interfaces = [Interface::Ipc, Interface::EtcdHttp, Interface::EtcdGrpc];
+        let mut pairs = vec![([Interface::Ipc, Interface::EtcdGrpc], 1.5)];
+        pairs.extend(has_component.then_some(([Interface::Component, Interface::EtcdHttp], 1.0)));
 
         for (operation, what) in [
             (Operation::Write, "writes"),
             (Operation::Read, "strong reads"),
         ] {
-            let mut rates = interfaces.map(|_| Vec::new());
-            for _ in 0..ROUNDS {
-                for (interface, rates) in interfaces.into_iter().zip(&mut rates) {
-                    let leader = self.leader(bed, store, interface).await?;
-                    rates.push(calls_per_s(bed, leader, interface, operation).await?);
-                }
-            }
-
             let what = format!("{what} of {CLIENTS} clients");
-            let medians = rates.map(median);
-            for (interface, rate) in interfaces.into_iter().zip(medians) {
-                row(&what, interface.name(), &format!("{rate:.0} a second"));
+            for &(interfaces, ratio_min) in &pairs {
+                let mut rates = interfaces.map(|_| Vec::new());
+                for _ in 0..ROUNDS {
+                    for (interface, rates) in interfaces.into_iter().zip(&mut rates) {
+                        let leader = self.leader(bed, store, interface).await?;
+                        rates.push(calls_per_s(bed, leader, interface, operation, keys).await?);
+                    }
+                }
+
+                let medians = rates.map(median);
+                for (interface, rate) in interfaces.into_iter().zip(medians) {
+                    row(&what, interface.name(), &format!("{rate:.0} a second"));
+                }
+                let aim = format!("{ratio_min} times the {what} of {}", interfaces[1].name());
+                misses.unless(medians[0] >= ratio_min * medians[1], &aim);
             }
-            let [opus, etcd, _] = medians;
-            misses.unless(opus >= etcd, &format!("etcd's {what}"));
         }
         Ok(())
     }
@@ -342,7 +367,7 @@ impl MeasuredStore {
             staleness,
             port,
         } = self;
-        let options = format!(" --staleness {staleness}");
+        let options = format!(" --staleness {staleness} --state-max 1GiB");
         let Some(component) = component else {
             return Store::create(bed, name, hosts, &options).await;
         };
@@ -371,12 +396,13 @@ async fn sent_per_s(bed: &Bed, host: &str) -> anyhow::Result<f64> {
     Ok((bed.sent_by(host)? - before) as f64 / IDLE.as_secs_f64())
 }
 
-/// Each client has a connection and a key of its own, and waits for each answer.
+/// Each client has a connection of its own, draws each key, and waits for each answer.
 async fn calls_per_s(
     bed: &Bed,
     host: &str,
     interface: Interface,
     operation: Operation,
+    keys: u64,
 ) -> anyhow::Result<f64> {
     let mut doors = Vec::new();
     for number in 0..CLIENTS {
@@ -384,10 +410,11 @@ async fn calls_per_s(
     }
 
     let (begun, mut clients) = (Instant::now(), JoinSet::new());
-    for mut door in doors {
+    for (seed, mut door) in (0..).zip(doors) {
         clients.spawn(async move {
-            let mut calls = 0_u32;
+            let (mut calls, mut rng) = (0_u32, ChaCha8Rng::seed_from_u64(seed));
             while begun.elapsed() < LOAD {
+                door.choose(rng.random_range(0..keys));
                 door.call(operation).await?;
                 calls += 1;
             }

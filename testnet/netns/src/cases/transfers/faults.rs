@@ -3,7 +3,7 @@
 //!
 //! Runs take place side by side, each on three hosts: the sender, and one or two receivers.
 
-use std::{collections::BTreeMap, env, fs, io, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, fs, io, path::PathBuf, time::Duration};
 
 use anyhow::{Context, bail, ensure};
 use opus_harness::{errors, noise, scaled, send_signal};
@@ -18,7 +18,7 @@ use super::{id_of, start};
 use crate::{
     Bed, Fault, Line,
     bed::{PATIENCE, directory},
-    cases::MB,
+    cases::{MB, number_in},
     sandbox,
 };
 
@@ -70,7 +70,7 @@ struct DrawnRun {
 }
 
 pub(in crate::cases) async fn drawn(bed: &mut Bed, _: Duration) -> anyhow::Result<Duration> {
-    let (first, count) = (number("OPUS_SEED", 1)?, number("OPUS_RUNS", RUNS)?);
+    let (first, count) = (number_in("OPUS_SEED", 1)?, number_in("OPUS_RUNS", RUNS)?);
     let lanes = count.clamp(1, LANES_MAX);
     bed.build(u8::try_from(3 * lanes)?, Line::V4, &[])?;
     bed.start_all().await?;
@@ -106,12 +106,7 @@ pub(in crate::cases) async fn drawn(bed: &mut Bed, _: Duration) -> anyhow::Resul
 
 /// The most that the runs may take.
 pub(crate) fn duration() -> anyhow::Result<Duration> {
-    Ok(PATIENCE * u32::try_from(number("OPUS_RUNS", RUNS)?.div_ceil(LANES_MAX))?)
-}
-
-fn number(variable: &str, default: u64) -> anyhow::Result<u64> {
-    let number = env::var(variable).map_or(Ok(default), |text| text.parse());
-    number.with_context(|| format!("{variable} is no number"))
+    Ok(PATIENCE * u32::try_from(number_in("OPUS_RUNS", RUNS)?.div_ceil(LANES_MAX))?)
 }
 
 /// Starts the commands, and begins and ends all faults.

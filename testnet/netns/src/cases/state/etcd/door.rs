@@ -12,7 +12,7 @@ use hyper::{
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use opus_ipc::{
     client::Client,
-    message::state::{StateCommit, StateGet, StateOp},
+    message::state::{CALL_KEYS_MAX, StateCommit, StateGet, StateOp},
 };
 use serde_json::json;
 
@@ -109,6 +109,35 @@ impl Door {
 
         let key = format!("key{number}");
         Ok(Self { key, link })
+    }
+
+    pub(super) fn choose(&mut self, number: u64) {
+        self.key = format!("key{number}");
+    }
+
+    /// Writes the first `count` keys, through IPC or etcd's HTTP.
+    pub(super) async fn fill(&mut self, count: u64) -> anyhow::Result<()> {
+        for first in (0..count).step_by(CALL_KEYS_MAX) {
+            let keys = (first..count)
+                .take(CALL_KEYS_MAX)
+                .map(|number| format!("key{number}"));
+            if let DoorLink::Ipc(client) = &self.link {
+                let ops = keys.map(|key| StateOp::Set {
+                    key,
+                    value: Bytes::from_static(VALUE),
+                });
+                client
+                    .state_commit(&StateCommit::new(STRICT.name, ops.collect()))
+                    .await?;
+            } else if let DoorLink::EtcdHttp(sender) = &mut self.link {
+                let value = BASE64.encode(VALUE);
+                let put = |key: String| json!({"requestPut": {"key": BASE64.encode(key.as_bytes()), "value": value}});
+                let body = json!({"success": keys.map(put).collect::<Vec<_>>()});
+                let request = Request::post("/v3/kv/txn").header("host", "127.0.0.1");
+                send_http1(sender, request.body(Full::from(body.to_string()))?).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Makes one call. A read fails unless it returns the value.
