@@ -20,7 +20,7 @@ jobs:
           persist-credentials: false
       - name: Install the tools
         run: |
-          rustup default 1.95.0
+          rustup default 1.100.1
           rustup target add {x86_64,aarch64}-unknown-linux-musl aarch64-apple-darwin
           sudo apt-get update
           sudo apt-get install -y debian-archive-keyring debootstrap lintian qemu-user skopeo umoci

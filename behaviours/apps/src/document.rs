@@ -264,8 +264,7 @@ impl TryFrom<Document> for Spec {
             revoked: document
                 .access
                 .as_ref()
-                .map(AccessTable::revoked)
-                .unwrap_or_default(),
+                .map_or_default(AccessTable::revoked),
             access: document.access.map(|it| it.parse()).transpose()?,
         };
         if let Some(table) = document.delivery {

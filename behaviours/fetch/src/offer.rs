@@ -244,7 +244,7 @@ mod tests {
     fn largest_offer_and_parts_survive_their_encoding() {
         let part = OfferMessage::Step(TransferStep::Part(1, 2, "part".into()));
         for message in [OfferMessage::Offer(largest().into()), part] {
-            assert!(round_trip(&message) == Ok(message));
+            assert_eq!(round_trip(&message), Ok(message));
         }
 
         let opening = Opening {

@@ -260,7 +260,7 @@ fn check(
 }
 
 #[cfg(test)]
-#[expect(clippy::float_cmp, reason = "these figures are exact")]
+#[expect(clippy::float_cmp_const, reason = "these figures are exact")]
 mod tests {
     use super::*;
 

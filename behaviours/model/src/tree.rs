@@ -188,7 +188,6 @@ fn children_of(parent: &[Option<usize>]) -> Vec<Vec<usize>> {
 }
 
 #[cfg(test)]
-#[expect(clippy::float_cmp, reason = "these figures are exact")]
 mod tests {
     use super::*;
 

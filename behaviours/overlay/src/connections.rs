@@ -78,8 +78,7 @@ impl Connections {
         self.connected.insert(peer);
         self.held
             .get_mut(&peer)
-            .map(|held| std::mem::take(&mut held.waiting))
-            .unwrap_or_default()
+            .map_or_default(|held| std::mem::take(&mut held.waiting))
     }
 
     /// Handles a disconnect or a failed dial. Returns whether this ended a hold.

@@ -49,9 +49,7 @@ impl Overlay {
     /// The starving parents in `overlay`; none if this node is not a member.
     pub fn starvation(&self, overlay: OverlayId) -> StarvationStatus {
         let member = self.members.get(&overlay);
-        member
-            .map(|it| it.starvation(&self.local))
-            .unwrap_or_default()
+        member.map_or_default(|it| it.starvation(&self.local))
     }
 
     #[expect(clippy::too_many_lines, reason = "one arm for each command")]

@@ -259,8 +259,7 @@ impl Session {
     pub(crate) fn peer_report(&self) -> PathReport {
         self.substreams
             .get(&Slot::URGENT)
-            .map(|state| state.peer_report)
-            .unwrap_or_default()
+            .map_or_default(|state| state.peer_report)
     }
 
     /// The last round trip of the urgent lane.

@@ -9,7 +9,7 @@
 use std::sync::LazyLock;
 
 use data_encoding::BASE64;
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 use opus_ipc::message::{Status, Verdict};
 use sha2::{Digest, Sha256};
 
@@ -67,7 +67,7 @@ pub fn render(status: &Status, overview: &Overview, now_s: u64) -> String {
                 title { "Opus node " (state(status)) }
                 // Without an icon, browsers request /favicon.ico.
                 link rel="icon" href="data:,";
-                style { (PreEscaped(STYLE)) }
+                style { (Html::from_already_escaped_const(STYLE)) }
             }
             body {
                 (header())
@@ -84,7 +84,7 @@ pub fn render(status: &Status, overview: &Overview, now_s: u64) -> String {
                     (findings::section(status))
                 }
                 (footer(status))
-                script { (PreEscaped(SCRIPT)) }
+                script { (Html::from_already_escaped_const(SCRIPT)) }
             }
         }
     };
@@ -92,7 +92,7 @@ pub fn render(status: &Status, overview: &Overview, now_s: u64) -> String {
 }
 
 /// The parts that belong to the script. Updates leave them alone.
-fn header() -> Markup {
+fn header() -> Html {
     html! {
         header {
             h1 { "Opus node" }
@@ -113,7 +113,7 @@ fn state(status: &Status) -> &'static str {
     }
 }
 
-fn summary(status: &Status) -> Markup {
+fn summary(status: &Status) -> Html {
     let is_well = status.verdict == Verdict::Ok && !status.draining;
     let up = status.traffic.unwrap_or_default().up;
     let sends = match status.limits.and_then(|limits| limits.up) {
@@ -147,7 +147,7 @@ fn carries(status: &Status) -> String {
     }
 }
 
-fn footer(status: &Status) -> Markup {
+fn footer(status: &Status) -> Html {
     let uptime = words::span(status.uptime_ms / 1_000);
     html! {
         footer {
@@ -173,20 +173,20 @@ fn footer(status: &Status) -> Markup {
 }
 
 /// A field of the status: its JSON path, its exact value, and its display text.
-fn datum(path: &str, value: u64, text: &str) -> Markup {
+fn datum(path: &str, value: u64, text: &str) -> Html {
     html! { data id=(path) value=(value) { (text) } }
 }
 
-fn number(path: &str, value: u64) -> Markup {
+fn number(path: &str, value: u64) -> Html {
     datum(path, value, &value.to_string())
 }
 
-fn bytes(path: &str, value: u64) -> Markup {
+fn bytes(path: &str, value: u64) -> Html {
     datum(path, value, &Unit::Bytes.about(value))
 }
 
 /// A landmark with its heading. The heading can take the focus from links and from the script.
-fn lead_section(id: &str, title: &str, content: &Markup) -> Markup {
+fn lead_section(id: &str, title: &str, content: &Html) -> Html {
     html! {
         section aria-labelledby=(id) {
             h2 id=(id) tabindex="-1" { (title) }
@@ -196,6 +196,6 @@ fn lead_section(id: &str, title: &str, content: &Markup) -> Markup {
 }
 
 /// Like [`lead_section`], but folded away until the reader opens it.
-fn section(id: &str, title: &str, content: &Markup) -> Markup {
+fn section(id: &str, title: &str, content: &Html) -> Html {
     findings::folded_section(id, title, content, false)
 }

@@ -120,11 +120,7 @@ impl NodeService {
                     NodeStores::start(&handle, state, network, specs)
                 }),
                 pings: Semaphore::new(ping::PINGS_MAX),
-                flow_ends: process
-                    .state
-                    .as_ref()
-                    .map(FlowEnds::open)
-                    .unwrap_or_default(),
+                flow_ends: process.state.as_ref().map_or_default(FlowEnds::open),
                 handle,
                 process,
                 slow_clients: SlowClients::default(),
@@ -277,7 +273,8 @@ async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
             reply.end(ctx.renamed(deployed));
         }
         Request::AppRetire(params, reply) => {
-            reply.end(apps::retire(ctx, params.signed, params.dry_run == Some(true)).await);
+            let retired = apps::retire(ctx, params.signed, params.dry_run == Some(true)).await;
+            reply.end(ctx.renamed(retired));
         }
         Request::AppProgram(params, reply) => reply.end(apps::program(ctx, params.program).await),
         Request::AppList(params, reply) => reply.end(apps::list(ctx, params).await),

@@ -137,7 +137,9 @@ pub(super) fn restore(
             new.display()
         ));
     }
-    stores.iter().for_each(report_restored);
+    for store in &stores {
+        report_restored(store, &header.peer);
+    }
     let age = span(since_1970().as_secs().saturating_sub(header.created_s));
     note(&format!(
         "the backup is {age} old; the original must not run again"

@@ -123,7 +123,7 @@ pub(super) async fn expel(
             writeln!(
                 to,
                 "{verb} {id}{}",
-                name.map(|name| format!(" ({name})")).unwrap_or_default()
+                name.map_or_default(|name| format!(" ({name})"))
             )
         })
     })

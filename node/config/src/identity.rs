@@ -104,7 +104,7 @@ mod tests {
         let key = create_psk(&path).unwrap();
         let text = fs::read_to_string(&path).unwrap();
         assert!(text.starts_with("/key/swarm/psk/1.0.0/\n/base16/\n"));
-        assert!(text.parse() == Ok(key));
+        assert_eq!(text.parse(), Ok(key));
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
         assert!(matches!(
             create_psk(&path),

@@ -181,7 +181,7 @@ fn check(
         return Ok(None);
     }
     let opened = open(endpoint).map_err(|error| explain(address, endpoint, error))?;
-    Ok(Some(opened).filter(|_| !endpoint.udp && endpoint.at.port() != 0))
+    Ok((!endpoint.udp && endpoint.at.port() != 0).then_some(opened))
 }
 
 /// Whether another configured address covers this one: all interfaces, the same port.

@@ -115,8 +115,7 @@ fn choose_version(head: &mut Parts, is_hosted: bool) {
     let media_type = head
         .headers
         .get(CONTENT_TYPE)
-        .map(HeaderValue::as_bytes)
-        .unwrap_or_default();
+        .map_or_default(HeaderValue::as_bytes);
     let is_grpc = matches!(
         media_type.strip_prefix(b"application/grpc"),
         Some([] | [b'+' | b';', ..])

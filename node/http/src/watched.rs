@@ -338,8 +338,6 @@ impl<B: Body<Data = Bytes> + Unpin> Body for WatchedBody<B> {
 
     fn size_hint(&self) -> SizeHint {
         let exact = self.body.as_ref().and_then(|body| body.size_hint().exact());
-        exact
-            .map(|bytes| SizeHint::with_exact(bytes + self.rest.len() as u64))
-            .unwrap_or_default()
+        exact.map_or_default(|bytes| SizeHint::with_exact(bytes + self.rest.len() as u64))
     }
 }

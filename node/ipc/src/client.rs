@@ -140,7 +140,7 @@ pub enum CallError {
     /// The connection closed during the call. The node may or may not have executed it.
     #[error(
         "the connection to the node was lost{}",
-        .0.as_ref().map(|fault| format!(": {fault}")).unwrap_or_default()
+        .0.as_ref().map_or_default(|fault| format!(": {fault}"))
     )]
     Lost(Option<Fault>),
     /// Reconnecting failed within [`Config::patience`].

@@ -21,7 +21,7 @@ use std::{
 };
 
 use bytes::{BufMut, Bytes, BytesMut};
-use chacha20poly1305::{AeadInPlace, KeyInit, Tag, XChaCha20Poly1305, XNonce};
+use chacha20poly1305::{AeadInOut, KeyInit, Tag, XChaCha20Poly1305, XNonce};
 use opus_core::NodeId;
 use rand::{TryRng, rngs::SysRng};
 
@@ -92,10 +92,10 @@ impl Seal for SharedKey {
         out.put_u64_le(count);
         out.put_slice(payload);
         let (nonce, text) = out.split_at_mut(Self::NONCE);
-        let nonce = XNonce::from_slice(nonce);
+        let nonce = XNonce::try_from(&*nonce).expect("it was split at that length");
         let tag = self
             .cipher
-            .encrypt_in_place_detached(nonce, &associated_data(at), text);
+            .encrypt_inout_detached(&nonce, &associated_data(at), text.into());
         out.put_slice(&tag.expect("a payload is far below 256 GB"));
         out.freeze()
     }
@@ -103,11 +103,14 @@ impl Seal for SharedKey {
     fn open(&self, at: Place, sealed: &[u8]) -> Option<Bytes> {
         let (nonce, rest) = sealed.split_at_checked(Self::NONCE)?;
         let (text, tag) = rest.split_at_checked(rest.len().checked_sub(Self::TAG)?)?;
-        let (nonce, tag) = (XNonce::from_slice(nonce), Tag::from_slice(tag));
+        let (nonce, tag) = (XNonce::try_from(nonce).ok()?, Tag::try_from(tag).ok()?);
         let mut text = BytesMut::from(text);
-        let opened =
-            self.cipher
-                .decrypt_in_place_detached(nonce, &associated_data(at), &mut text, tag);
+        let opened = self.cipher.decrypt_inout_detached(
+            &nonce,
+            &associated_data(at),
+            (&mut text[..]).into(),
+            &tag,
+        );
         opened.ok().map(|()| text.freeze())
     }
 }

@@ -46,7 +46,7 @@ pub(super) fn spare((first, last): (u16, u16), passed: u16) -> io::Result<u16> {
 /// The TCP addresses at which the process `pid` listens.
 pub(super) async fn of_process(pid: i32) -> Vec<SocketAddr> {
     let all = Listeners::read(false).await;
-    all.map(|all| all.of_process(pid)).unwrap_or_default()
+    all.map_or_default(|all| all.of_process(pid))
 }
 
 /// Closes each incoming connection until dropped.

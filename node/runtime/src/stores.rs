@@ -248,11 +248,6 @@ impl NodeEnvironment {
             })
     }
 
-    /// Lets a founded group grow like a deployed one, if `limits.disk` has room for that.
-    pub fn admit_founded(&self, store: StoreId, bytes_max: u64) {
-        self.files.admit_founded(store, bytes_max);
-    }
-
     fn is_local_owner(&self, owner: &[u8; 32]) -> bool {
         self.specs
             .as_ref()
@@ -321,6 +316,10 @@ impl Environment for NodeEnvironment {
                 )
             }
         })
+    }
+
+    fn admit_founded(&self, store: StoreId, bytes_max: u64) {
+        self.files.admit_founded(store, bytes_max);
     }
 
     fn check_size(&self, store: StoreId) -> io::Result<()> {

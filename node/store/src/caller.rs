@@ -227,34 +227,35 @@ impl<'a> Caller<'a> {
     }
 
     async fn write(&self, mut writes: Vec<Write>) -> Vec<Result<StateCommitted, Fault>> {
+        if writes.is_empty() {
+            return Vec::new();
+        }
         let _place = match self.shared.queue.enter(bytes_of(&writes)) {
             Ok(place) => place,
             Err(fault) => return vec![Err(fault); writes.len()],
         };
-        let mut results = Vec::new();
 
-        while !writes.is_empty() {
+        loop {
             let (outcomes, is_only_attempt) = match self.attempt_writes(&mut writes).await {
                 Ok(answered) => answered,
-                Err(fault) => {
-                    results.extend(writes.iter().map(|_| Err(fault.clone())));
-                    break;
-                }
+                Err(fault) => return vec![Err(fault); writes.len()],
             };
+            if is_only_attempt && outcomes.iter().all(|it| *it == WriteOutcome::Expired) {
+                continue;
+            }
 
-            // All have one floor, so those that have expired come last. They get new ids.
-            let before = results.len();
-            results.extend(outcomes.into_iter().map_while(|outcome| match outcome {
-                WriteOutcome::Done { rev, sums } => Some(Ok(StateCommitted::new(rev, sums))),
-                WriteOutcome::Refused(fault) => Some(Err(fault)),
-                WriteOutcome::Expired if is_only_attempt => None,
-                WriteOutcome::Expired => Some(Err(unknown(
+            let result = |outcome| match outcome {
+                WriteOutcome::Done { rev, sums } => Ok(StateCommitted::new(rev, sums)),
+                WriteOutcome::Refused(fault) => Err(fault),
+                WriteOutcome::Expired if is_only_attempt => {
+                    Err(Fault::new(Code::Busy, "the write came too late; try again"))
+                }
+                WriteOutcome::Expired => Err(unknown(
                     "the write's result is lost; it may have taken effect",
-                ))),
-            }));
-            writes.drain(..results.len() - before);
+                )),
+            };
+            return outcomes.into_iter().map(result).collect();
         }
-        results
     }
 
     /// Gives `writes` new ids. Returns their outcomes, and whether no other attempt can have any.
@@ -277,6 +278,11 @@ impl<'a> Caller<'a> {
             return Err(unexpected());
         }
 
+        if index < floor {
+            // The store was restored from a node's backup, and has a new log.
+            *lock(&self.shared.floor) = None;
+            self.shared.written.store(0, Ordering::Relaxed);
+        }
         self.raise_floor(index);
         // Even a read after a failed condition must show what made it fail.
         self.shared.written.fetch_max(index, Ordering::Relaxed);

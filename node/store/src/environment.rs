@@ -52,6 +52,9 @@ pub trait Environment: Send + Sync + 'static {
         bytes_max: u64,
     ) -> BoxFuture<'_, Result<(), String>>;
 
+    /// Lets the file of a group that no spec names yet grow as if it had this quota.
+    fn admit_founded(&self, _: StoreId, _bytes_max: u64) {}
+
     /// Errors: [`io::ErrorKind::QuotaExceeded`] with the fix, if the store's file may not grow.
     fn check_size(&self, store: StoreId) -> io::Result<()>;
 

@@ -205,7 +205,14 @@ impl RunningCopy {
             if let Some(staleness_ms) = staleness_ms {
                 self.await_round(Duration::from_millis(staleness_ms)).await;
             }
-            self.await_applied(after).await;
+            // A round covers `after` too, and ends even if a restore has shortened the log.
+            if staleness_ms != Some(0) && self.index() < after {
+                tokio::select! {
+                    biased;
+                    () = self.await_applied(after) => {}
+                    () = self.await_round(Duration::ZERO) => {}
+                }
+            }
         };
         let fresh = timeout(ATTEMPT_TIME_MAX, fresh).await;
         fresh.map_err(|_| no_majority())

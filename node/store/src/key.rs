@@ -69,7 +69,7 @@ impl RowRange {
             end,
             has_values: true,
         };
-        range.after(&after.map(EntryKey::row).unwrap_or_default())
+        range.after(&after.map_or_default(EntryKey::row))
     }
 
     /// The part that follows `row`.

@@ -40,7 +40,10 @@ pub use self::{
     app::{StoreApp, StoreId},
     caller::Caller,
     environment::{Environment, LinkError, StoreFile, StoreLane},
-    storage::stopped::{RestoredCopy, StoppedExport},
+    storage::{
+        is_damage,
+        stopped::{RestoredCopy, StoppedExport},
+    },
     stores::{ReadTurns, Stores},
     wire::MESSAGE_BYTES_MAX,
 };

@@ -47,11 +47,7 @@ impl Peers {
             copy,
             stamp: highest.max(stamp),
             heard_at: now,
-            round_trips: self
-                .0
-                .get(&node)
-                .map(|it| it.round_trips)
-                .unwrap_or_default(),
+            round_trips: self.0.get(&node).map_or_default(|it| it.round_trips),
         };
         self.0.insert(node, peer);
 

@@ -331,7 +331,7 @@ impl fmt::Debug for Disk {
 }
 
 /// Whether the file's bytes are wrong, so that opening it again cannot help.
-pub(crate) fn is_damage(error: &io::Error) -> bool {
+pub fn is_damage(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidData, UnexpectedEof};
     matches!(error.kind(), InvalidData | UnexpectedEof)
 }

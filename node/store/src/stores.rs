@@ -97,7 +97,12 @@ impl Stores {
         for (store, keeper) in copies.iter() {
             if !wanted.contains_key(store) && !founded.contains_key(store) {
                 // No spec can follow before all hosts vote.
-                if !keeper.state().borrow().is_whole() {
+                if keeper
+                    .state()
+                    .borrow()
+                    .host()
+                    .is_ok_and(|host| !host.is_whole())
+                {
                     keeper.mark_loaded();
                 }
                 keeper.stop();

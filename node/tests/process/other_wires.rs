@@ -1,5 +1,10 @@
 //! A peer of the same network and another wire is named and disconnected, but never banned.
 
+#![expect(
+    unreachable_code,
+    reason = "libp2p's derive wraps events that never occur"
+)]
+
 use std::time::Duration;
 
 use futures::{AsyncWriteExt, StreamExt};

@@ -102,7 +102,7 @@ async fn fails(process: &mut Process, exit: i32, words: &str) {
 
 fn list(root: &Path) -> BTreeMap<PathBuf, Listed> {
     let describe = |found: walkdir::DirEntry| {
-        let (path, metadata) = (found.path(), found.metadata().unwrap());
+        let (path, metadata) = (found.path(), found.path().symlink_metadata().unwrap());
         let (kind, bytes) = if metadata.is_symlink() {
             let text = fs::read_link(path).unwrap();
             ('l', text.as_os_str().as_bytes().to_vec())

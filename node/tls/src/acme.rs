@@ -265,7 +265,7 @@ mod tests {
     fn certificate_needs_its_own_key() {
         let [own, other] =
             [(); 2].map(|()| rcgen::generate_simple_self_signed(["a.test".into()]).unwrap());
-        for (key, is_usable) in [(&own.key_pair, true), (&other.key_pair, false)] {
+        for (key, is_usable) in [(&own.signing_key, true), (&other.signing_key, false)] {
             let pem = key.serialize_pem() + &own.cert.pem();
             assert_eq!(
                 IssuedCertificate::parse(pem.as_bytes()).is_some(),

@@ -48,9 +48,7 @@ impl KeyFile {
     }
 
     fn new(dir: &Path, kind: &str, subject: Option<&str>, directory: &str) -> Self {
-        let subject = subject
-            .map(|subject| format!("{subject}\0"))
-            .unwrap_or_default();
+        let subject = subject.map_or_default(|subject| format!("{subject}\0"));
         let hash = BASE64URL_NOPAD.encode(&Sha256::digest(subject + directory));
         Self {
             dir: dir.to_owned(),

@@ -111,7 +111,7 @@ fn record(info: &panic::PanicHookInfo<'_>) {
     let formatted = info.payload().downcast_ref().map(String::as_str);
     let text = formatted.or_else(|| info.payload().downcast_ref().copied());
     let message = text.and_then(|text| text.lines().next()).unwrap_or("?");
-    let place = info.location().map(ToString::to_string).unwrap_or_default();
+    let place = info.location().map_or_default(ToString::to_string);
     let first = format!("{message:.MESSAGE_CHARS_MAX$} at {place}");
     all.push((runtime, Panics { count: 1, first }));
 }

@@ -400,7 +400,7 @@ impl Bed {
     /// Address of the node on `other` that the operator of `host` configures.
     fn address(&self, host: &str, other: &str) -> anyhow::Result<String> {
         let id = self.nodes.get(other).and_then(|node| node.peer_id.as_ref());
-        let id = id.map(|id| format!("/p2p/{id}")).unwrap_or_default();
+        let id = id.map_or_default(|id| format!("/p2p/{id}"));
         let ip = match self.net.address(other, self.net.has_v4(host)?)? {
             IpAddr::V4(ip) => format!("/ip4/{ip}"),
             IpAddr::V6(ip) => format!("/ip6/{ip}"),

@@ -555,3 +555,24 @@ fn distant_list_has_one_revision_and_takes_few_round_trips() {
         assert_eq!((view.keys, view.bytes), (2_000, 2_000 * (5 + 2_000 + 64)));
     });
 }
+
+#[test]
+fn callers_follow_a_lone_host_whose_log_has_become_shorter() {
+    for staleness_ms in [Some(0), None] {
+        run(1, 2, async |world| {
+            world.create(&[1], staleness_ms, QUOTA).await;
+            world.add(0, "n", 1).await.unwrap();
+            sleep(Duration::from_secs(1)).await;
+            let backup = world.file(1);
+            for _ in 0..50 {
+                world.add(0, "n", 1).await.unwrap();
+            }
+
+            world.restore_file(1, backup);
+            world.start(1);
+            sleep(Duration::from_secs(10)).await;
+            assert_eq!(world.get(0, "n").await.unwrap().unwrap().value, "1");
+            assert_eq!(world.add(0, "n", 1).await, Ok(2));
+        });
+    }
+}

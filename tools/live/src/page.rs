@@ -1,6 +1,6 @@
 //! The player's page, the list of rooms, the status page, and the files that they load.
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use crate::{
     peers::{RelayState, RelayStatus},
@@ -116,7 +116,7 @@ pub(crate) fn status(name: &str, status: &EventStatus) -> String {
 
 /// The page at `/`.
 pub(crate) fn rooms(rooms: &[RelayStatus]) -> String {
-    let first = rooms.first().map(room_name).unwrap_or_default();
+    let first = rooms.first().map_or_default(room_name);
     let body = html! {
         body {
             p #offline .warning role="alert" hidden { "This relay does not answer." }
@@ -128,7 +128,7 @@ pub(crate) fn rooms(rooms: &[RelayStatus]) -> String {
     document("Rooms", &format!("{first}/page.css"), &body)
 }
 
-fn room(status: &RelayStatus) -> Markup {
+fn room(status: &RelayStatus) -> Html {
     let badge = match status.state {
         _ if status.audience.on_break => "Break",
         RelayState::Live => "Live",
@@ -153,7 +153,7 @@ fn room_name(status: &RelayStatus) -> &str {
     status.app.split('.').next().unwrap_or_default()
 }
 
-fn relays(status: &EventStatus) -> Markup {
+fn relays(status: &EventStatus) -> Html {
     html! {
         table aria-label="Relays" {
             thead { tr { @for column in table::COLUMNS { th scope="col" { (column) } } } }
@@ -172,7 +172,7 @@ fn relays(status: &EventStatus) -> Markup {
     }
 }
 
-fn document(title: &str, style: &str, body: &Markup) -> String {
+fn document(title: &str, style: &str, body: &Html) -> String {
     let document = html! {
         (DOCTYPE)
         html lang="en" {

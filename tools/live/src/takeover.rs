@@ -292,7 +292,7 @@ impl Takeover {
         if now < *self.doubt_since.get_or_insert(now) + patience {
             return None;
         }
-        self.role = Role::Source(situation.edge.map(|edge| edge.position).unwrap_or_default());
+        self.role = Role::Source(situation.edge.map_or_default(|edge| edge.position));
         self.doubt_since = None;
         Some(Decision::TakeOver)
     }

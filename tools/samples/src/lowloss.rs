@@ -158,7 +158,7 @@ pub async fn follow(
                 all.refused += second.refused;
                 if second.due + second.refused > 0 {
                     // Keep receiving if the node is briefly unavailable.
-                    let flows = show(client, sink).await.map(|view| view.flows).unwrap_or_default();
+                    let flows = show(client, sink).await.map_or_default(|view| view.flows);
                     second.p99_ms = flows.iter().find_map(|flow| flow.p99_ms);
                     all.p99_ms = second.p99_ms.or(all.p99_ms);
                     on_second(&std::mem::take(&mut second));

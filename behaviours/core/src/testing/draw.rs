@@ -55,7 +55,7 @@ impl<'a> Draw<'a> {
     /// An integer below `end`, using as few bytes as possible.
     pub fn below(&mut self, end: u32) -> u32 {
         let max = end.saturating_sub(1);
-        let needed = (u32::BITS - max.leading_zeros()).div_ceil(8) as usize;
+        let needed = max.bit_width().div_ceil(8) as usize;
         let bytes = self.take(needed).iter();
         let number = bytes.fold(0, |number, &byte| number << 8 | u32::from(byte));
         number % end.max(1)

@@ -296,7 +296,7 @@ fn leaving(
     place: OptionalPosition,
 ) -> Vec<u8> {
     let estimate = |entry: &MemberEntry, pole: u8| {
-        let pole = roster.get(pole).map(|pole| pole.place).unwrap_or_default();
+        let pole = roster.get(pole).map_or_default(|pole| pole.place);
         entry.place.estimate_us(pole)
     };
     let measured = roster.iter().map(|(slot, entry)| {

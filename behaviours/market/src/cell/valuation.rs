@@ -191,7 +191,7 @@ impl Valuation {
                 delays: delays.collect(),
             };
             for app in self.apps.keys().copied().collect::<Vec<_>>() {
-                let held = held.get(&app).map(Vec::as_slice).unwrap_or_default();
+                let held = held.get(&app).map_or_default(Vec::as_slice);
                 commands.extend(self.update_app(ctx, &surroundings, app, held));
             }
         }
@@ -239,9 +239,7 @@ impl Valuation {
             .iter()
             .filter_map(|&(cell, _)| around.reserve_of(cell));
         let lowest = reserves.min().unwrap_or(Money::ZERO);
-        let table = terms
-            .map(|terms| terms.table(part, demand, lowest))
-            .unwrap_or_default();
+        let table = terms.map_or_default(|terms| terms.table(part, demand, lowest));
         let first = table.worth().first().copied().unwrap_or(0);
         state.set_valued(demand, part, costs.clone());
         let region = Region {
@@ -363,7 +361,7 @@ fn insert_absent(costs: &mut Costs, cell: Cell, cost: Money) {
 /// Rounds down to three significant bits. Coordinates drift constantly, and each new cost would
 /// trigger new marginal values.
 fn coarse(cost: Money) -> Money {
-    let bits = i64::BITS - cost.0.leading_zeros();
+    let bits = cost.0.cast_unsigned().bit_width();
     let dropped = bits.saturating_sub(3);
     Money(cost.0.max(0) >> dropped << dropped)
 }

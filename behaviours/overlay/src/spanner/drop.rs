@@ -88,7 +88,7 @@ impl Spanner {
         let paths = self.detour_paths(from, query.rtt_us);
         let via = |&Distance(id, us): &Distance| Some((paths.us(id)?.saturating_add(us), id));
         let best = query.ball.iter().filter_map(via).min();
-        let mut route = best.map(|(_, id)| paths.route(id)).unwrap_or_default();
+        let mut route = best.map_or_default(|(_, id)| paths.route(id));
         route.pop();
         route.reverse();
         if route.len() <= ROUTE_MAX {

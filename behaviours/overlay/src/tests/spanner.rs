@@ -28,7 +28,7 @@ impl World {
     /// The neighbours that a live member reports.
     fn neighbours_of(&self, index: usize) -> BTreeSet<usize> {
         let mesh = self.status(index).and_then(|status| status.mesh);
-        let edges = mesh.map(|mesh| mesh.edges).unwrap_or_default();
+        let edges = mesh.map_or_default(|mesh| mesh.edges);
         edges.iter().map(|(id, _)| id.index() as usize).collect()
     }
 

@@ -157,7 +157,7 @@ impl HopHistory {
         let but_one = self.seen & self.seen.wrapping_sub(1);
         let but_two = but_one & but_one.wrapping_sub(1);
         // Keep the gaps older than the third-newest frame; none if fewer than three arrived.
-        let third = but_two & but_two.wrapping_neg();
+        let third = but_two.isolate_lowest_one();
         let passed = self.gaps & !(third | third.wrapping_sub(1));
         self.gaps &= !passed;
         self.highest

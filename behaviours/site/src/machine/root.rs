@@ -259,8 +259,7 @@ impl Site {
         let keep = ctx
             .directory
             .spec(overlay)
-            .map(census::keep_time)
-            .unwrap_or_default();
+            .map_or_default(census::keep_time);
         membership.root.handover = Handover::new(now, former.map(|it| (it, now + keep)));
         membership.root.roster = Roster::new(ctx.config.members_max);
         membership.stop_joining(ctx);

@@ -205,7 +205,7 @@ impl Sealing<'_> {
     }
 
     fn on_grant(&mut self, ctx: &mut Ctx, from: NodeId, grant: KeyGrant) {
-        let (node, id, keyring) = (grant.node, grant.id, &mut self.keyring);
+        let (node, id, keyring) = (grant.node, grant.id, &mut *self.keyring);
         let is_requested = keyring.missing.contains_key(&(node, Some(id)));
         let is_valid = if from == node {
             is_requested || keyring.prefetched.contains(&node)

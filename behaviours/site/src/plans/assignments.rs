@@ -92,9 +92,7 @@ impl Assignments {
         is_external: bool,
     ) {
         let before = self.by_overlay.remove(&overlay);
-        let (primary_links, peers) = before
-            .map(|it| (it.primary_links, it.peers))
-            .unwrap_or_default();
+        let (primary_links, peers) = before.map_or_default(|it| (it.primary_links, it.peers));
         let assignment = Assignment {
             root,
             rate,

@@ -144,7 +144,6 @@ mod tests {
     }
 
     #[test]
-    #[expect(clippy::float_cmp, reason = "targets are copied from the list")]
     fn higher_utility_raises_target() {
         let aims = [0.1, 1.0, 5.0, 20.0, 100.0, 1e4].map(|worth| chosen_target(worth, None, true));
         assert!(aims.is_sorted(), "{aims:?}");

@@ -128,7 +128,7 @@ fn position(dicast: &Dicast, coordinate: &Coordinate) -> HierarchyPosition {
         cell: Some(view.cluster),
         agent: Some(own.map_or(leaf.agent.id, |_| me)),
         size: u32::try_from(view.roster.len()).unwrap_or(u32::MAX),
-        members: own.map(members).unwrap_or_default(),
+        members: own.map_or_default(members),
         hub: own.and_then(|_| above(1)),
         hub_roles: posts
             .map(|view| HubRole {

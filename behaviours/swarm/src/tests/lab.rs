@@ -1,5 +1,10 @@
 //! Runs swarms in their own tasks and lets tests inspect them.
 
+#![expect(
+    unreachable_code,
+    reason = "libp2p's derive wraps events that never occur"
+)]
+
 use std::{
     collections::BTreeMap,
     convert::Infallible,

@@ -1,5 +1,10 @@
 //! Raw byte streams between two swarms.
 
+#![expect(
+    unreachable_code,
+    reason = "libp2p's derive wraps events that never occur"
+)]
+
 use std::{convert::Infallible, time::Duration};
 
 use futures::{AsyncReadExt, AsyncWriteExt, StreamExt};

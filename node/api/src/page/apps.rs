@@ -1,11 +1,11 @@
 //! The page's section on applications: the bytes carried for each, and the reason.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use opus_ipc::message::{AppTraffic, Status};
 
 use super::{bytes, datum, number, words};
 
-pub(super) fn section(status: &Status) -> Markup {
+pub(super) fn section(status: &Status) -> Html {
     let apps = words::sorted_apps(status);
     let content = html! {
         p {
@@ -41,7 +41,7 @@ pub(super) fn section(status: &Status) -> Markup {
     super::section("applications", "Applications", &content)
 }
 
-fn table(apps: &[&AppTraffic]) -> Markup {
+fn table(apps: &[&AppTraffic]) -> Html {
     html! {
         table #apps aria-labelledby="applications" {
             thead {
@@ -59,7 +59,7 @@ fn table(apps: &[&AppTraffic]) -> Markup {
 }
 
 /// On narrow screens, `data-label` replaces the column header.
-fn row(app: &AppTraffic) -> Markup {
+fn row(app: &AppTraffic) -> Html {
     let path = |field| format!("apps.{}.{field}", app.app);
     let (name, owner) = words::name_and_owner(&app.app);
     let dropped = words::count(app.dropped, "late message");

@@ -1,11 +1,11 @@
 //! The page's section with the traffic of the last hour.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use opus_transport::traffic::PastRates;
 
 use super::{nodes::percent, words::Unit};
 
-pub(super) fn section(history: &[PastRates]) -> Markup {
+pub(super) fn section(history: &[PastRates]) -> Html {
     let peak = history.iter().map(|it| it.up.max(it.down)).max();
     let top = axis_end(peak.unwrap_or(0));
     // A new node's traffic would be a sliver of an hour.
@@ -62,7 +62,7 @@ fn axis_end(peak: u64) -> u64 {
 }
 
 /// The outline of an area: seconds before now, and thousandths of `top`.
-fn points(history: &[PastRates], rates: &[u64], top: u64) -> Markup {
+fn points(history: &[PastRates], rates: &[u64], top: u64) -> Html {
     let height = |rate: u64| u128::from(rate) * 1_000 / u128::from(top);
     html! {
         @if let (Some(oldest), Some(&latest)) = (history.first(), rates.last()) {

@@ -1,6 +1,6 @@
 //! Draws a tree from the top down. Horizontal lengths are relative, so text keeps its size.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use opus_ipc::message::survey::TreeMember;
 
 use super::nodes::{NodeIndex, percent};
@@ -22,7 +22,7 @@ struct Columns {
 }
 
 /// `members` are in depth-first order. Screen readers get the table instead.
-pub(super) fn tree(members: &[TreeMember], index: &NodeIndex<'_>) -> Markup {
+pub(super) fn tree(members: &[TreeMember], index: &NodeIndex<'_>) -> Html {
     let places = layout(members);
     let leaves = places.last().map_or(1, |it| it.last + 1);
     let depth = usize::from(members.iter().map(|it| it.depth).max().unwrap_or(0));

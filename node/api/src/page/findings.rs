@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use opus_ipc::message::{Check, Status};
 
 use super::words;
@@ -13,7 +13,7 @@ const HIDDEN: &str = "[address]";
 /// Protocols with which a multiaddress, or the part that names a peer, begins.
 const PROTOCOLS: [&str; 7] = ["ip4", "ip6", "dns", "dns4", "dns6", "dnsaddr", "p2p"];
 
-pub(super) fn section(status: &Status) -> Markup {
+pub(super) fn section(status: &Status) -> Html {
     let checks = status.checks.iter().flatten();
     let (passed, failed): (Vec<_>, Vec<_>) = checks.partition(|check| check.ok);
     let content = html! {
@@ -34,7 +34,7 @@ pub(super) fn section(status: &Status) -> Markup {
     folded_section("health", "Health", &content, !failed.is_empty())
 }
 
-fn finding(check: &Check) -> Markup {
+fn finding(check: &Check) -> Html {
     html! {
         li {
             h3 { "Problem: " (title(&check.name)) }
@@ -47,7 +47,7 @@ fn finding(check: &Check) -> Markup {
 }
 
 /// A cause or fix without addresses. Text in backticks becomes code.
-pub(super) fn message(text: &str) -> Markup {
+pub(super) fn message(text: &str) -> Html {
     let text = without_addresses(text);
     html! {
         @if text.matches('`').count().is_multiple_of(2) {
@@ -150,7 +150,7 @@ fn is_address(word: &str) -> bool {
     is_multiaddress || has_ipv4 || has_ipv6 || has_port
 }
 
-pub(super) fn folded_section(id: &str, title: &str, content: &Markup, is_open: bool) -> Markup {
+pub(super) fn folded_section(id: &str, title: &str, content: &Html, is_open: bool) -> Html {
     html! {
         section .folded aria-labelledby=(id) {
             details open[is_open] {
@@ -206,8 +206,11 @@ mod tests {
 
     #[test]
     fn paired_backticks_become_code() {
-        assert_eq!(message("set `<a>`").0, "set <code>&lt;a&gt;</code>");
-        assert_eq!(message("it`s").0, "it`s");
+        assert_eq!(
+            message("set `<a>`").into_string(),
+            "set <code>&lt;a&gt;</code>"
+        );
+        assert_eq!(message("it`s").into_string(), "it`s");
     }
 
     #[test]

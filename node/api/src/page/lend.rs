@@ -2,7 +2,7 @@
 
 use std::path::{Path, absolute};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use opus_ipc::{
     endpoint::{NETWORK, SYSTEM_DIR},
     message::Status,
@@ -28,7 +28,7 @@ struct Suggestion {
     options: String,
 }
 
-pub(super) fn section(status: &Status) -> Markup {
+pub(super) fn section(status: &Status) -> Html {
     let selector = selector(status);
     let content = html! {
         p {

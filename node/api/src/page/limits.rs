@@ -1,6 +1,6 @@
 //! The page's section on limits: the use of each, the local exemption, and the month's outlook.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use opus_ipc::message::Status;
 
 use super::{
@@ -12,7 +12,7 @@ use super::{
 /// for others at 80 % of its upload and memory limits.
 const HIGH_PERCENT: u64 = 80;
 
-pub(super) fn section(status: &Status, now_s: u64) -> Markup {
+pub(super) fn section(status: &Status, now_s: u64) -> Html {
     let budgets = Budget::all(status);
     let content = html! {
         p { "When the node comes close to a limit, it reduces its work for others first." }
@@ -45,7 +45,7 @@ pub(super) fn section(status: &Status, now_s: u64) -> Markup {
     super::section("limits", "Limits", &content)
 }
 
-fn row(budget: &Budget) -> Markup {
+fn row(budget: &Budget) -> Html {
     let Budget { unit, used, .. } = *budget;
     html! {
         tr {
@@ -63,7 +63,7 @@ fn row(budget: &Budget) -> Markup {
 }
 
 /// An SVG, because the page's policy forbids `style` attributes.
-fn bar(percent: u64) -> Markup {
+fn bar(percent: u64) -> Html {
     html! {
         div .share .high[percent >= HIGH_PERCENT] {
             svg aria-hidden="true" { rect width={ (percent.min(100)) "%" } height="100%" {} }
@@ -72,7 +72,7 @@ fn bar(percent: u64) -> Markup {
     }
 }
 
-fn month(status: &Status, now_s: u64) -> Markup {
+fn month(status: &Status, now_s: u64) -> Html {
     let moment = |path, at_s| datum(path, at_s, &words::moment(at_s, now_s));
     html! {
         p #month {

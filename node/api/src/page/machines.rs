@@ -1,6 +1,6 @@
 //! The page's list of machines: the members of a closed network, or else this node's peers.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use opus_ipc::message::machines::MachineLine;
 
 use super::{
@@ -10,7 +10,7 @@ use super::{
     words,
 };
 
-pub(super) fn section(overview: &Overview, index: &NodeIndex<'_>, now_s: u64) -> Markup {
+pub(super) fn section(overview: &Overview, index: &NodeIndex<'_>, now_s: u64) -> Html {
     let content = if overview.closed.is_some() {
         members(overview, index, now_s)
     } else {
@@ -19,7 +19,7 @@ pub(super) fn section(overview: &Overview, index: &NodeIndex<'_>, now_s: u64) ->
     super::lead_section("machines", "Machines", &content)
 }
 
-fn members(overview: &Overview, index: &NodeIndex<'_>, now_s: u64) -> Markup {
+fn members(overview: &Overview, index: &NodeIndex<'_>, now_s: u64) -> Html {
     let mut machines = overview.machines.clone();
     machines.retain(words::is_listed);
     words::sort_machines(&mut machines, index.me);
@@ -39,7 +39,7 @@ fn members(overview: &Overview, index: &NodeIndex<'_>, now_s: u64) -> Markup {
     }
 }
 
-fn member(machine: &MachineLine, index: &NodeIndex<'_>, now_s: u64) -> Markup {
+fn member(machine: &MachineLine, index: &NodeIndex<'_>, now_s: u64) -> Html {
     let is_connected = machine.path.is_some();
     html! {
         tr data-node=(machine.peer) {
@@ -61,7 +61,7 @@ fn member(machine: &MachineLine, index: &NodeIndex<'_>, now_s: u64) -> Markup {
     }
 }
 
-fn peers(overview: &Overview, index: &NodeIndex<'_>) -> Markup {
+fn peers(overview: &Overview, index: &NodeIndex<'_>) -> Html {
     let mut nodes: Vec<_> = overview.nodes.iter().collect();
     nodes.sort_by_cached_key(|(peer, node)| (node.via.is_none(), index.sort_key(peer)));
     let connected = nodes.iter().filter(|(_, node)| node.via.is_some()).count();

@@ -2,7 +2,7 @@
 
 use std::f64::consts::TAU;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use opus_ipc::message::Via;
 
 use super::{
@@ -28,7 +28,7 @@ struct MapDot<'a> {
     y: f64,
 }
 
-pub(super) fn figure(overview: &Overview, index: &NodeIndex<'_>) -> Markup {
+pub(super) fn figure(overview: &Overview, index: &NodeIndex<'_>) -> Html {
     let delays = overview.nodes.values().filter_map(|it| it.rtt_ms);
     let farthest_ms = delays.reduce(f64::max);
     let rings = if farthest_ms > Some(RINGS_MS[2]) {
@@ -77,11 +77,7 @@ pub(super) fn figure(overview: &Overview, index: &NodeIndex<'_>) -> Markup {
 }
 
 /// Puts each name above or below its dot, unless it would cover another name or a dot.
-fn captions(
-    dots: &[MapDot<'_>],
-    index: &NodeIndex<'_>,
-    rings: impl Iterator<Item = f64>,
-) -> Markup {
+fn captions(dots: &[MapDot<'_>], index: &NodeIndex<'_>, rings: impl Iterator<Item = f64>) -> Html {
     let mut taken: Vec<_> = rings.map(|radius| (0.0, -radius - 7.0)).collect();
     let mut place = |dot: &MapDot<'_>| {
         let outwards = CAPTION_HEIGHT.copysign(dot.y);

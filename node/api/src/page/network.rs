@@ -1,11 +1,11 @@
 //! The page's section on the network: this node's id, and the delays to other nodes.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use opus_ipc::message::{Status, network::NetworkView};
 
 use super::{lend::selector, map, nodes::NodeIndex, overview::Overview};
 
-pub(super) fn section(status: &Status, overview: &Overview, index: &NodeIndex<'_>) -> Markup {
+pub(super) fn section(status: &Status, overview: &Overview, index: &NodeIndex<'_>) -> Html {
     let content = html! {
         (identity(status, overview.closed.as_ref(), index))
         div #neighbourhood { h3 { "Map by delay" } (map::figure(overview, index)) }
@@ -13,7 +13,7 @@ pub(super) fn section(status: &Status, overview: &Overview, index: &NodeIndex<'_
     super::section("network", "Network", &content)
 }
 
-fn identity(status: &Status, closed: Option<&NetworkView>, index: &NodeIndex<'_>) -> Markup {
+fn identity(status: &Status, closed: Option<&NetworkView>, index: &NodeIndex<'_>) -> Html {
     let inviter = closed.and_then(|it| it.inviter.as_deref());
     let other_inviter = inviter.filter(|it| *it != index.me);
     html! {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use opus_ipc::message::Via;
 
 use super::{findings::without_addresses, overview::Overview, words};
@@ -39,7 +39,7 @@ impl<'a> NodeIndex<'a> {
     }
 
     /// The name and the short id.
-    pub(super) fn name(&self, peer: &str) -> Markup {
+    pub(super) fn name(&self, peer: &str) -> Html {
         html! {
             @if let Some(label) = self.labels.get(peer) { bdi { (label) } " " }
             span .id { (words::short_id(peer)) }
@@ -61,7 +61,7 @@ impl<'a> NodeIndex<'a> {
         }
     }
 
-    pub(super) fn path(&self, peer: &str) -> Markup {
+    pub(super) fn path(&self, peer: &str) -> Html {
         let (class, text) = path_kind(self.overview.nodes.get(peer).and_then(|it| it.via));
         html! { @if peer == self.me { "local" } @else { span .key.(class) { (text) } } }
     }
@@ -81,9 +81,9 @@ pub(super) const fn path_kind(via: Option<Via>) -> (&'static str, &'static str) 
 }
 
 /// A table whose later rows are folded away. `class` selects the layout of its columns.
-pub(super) fn table(class: &str, title: &str, head: &[&str], rows: &[Markup]) -> Markup {
+pub(super) fn table(class: &str, title: &str, head: &[&str], rows: &[Html]) -> Html {
     let (first, rest) = rows.split_at(rows.len().min(ROWS_UNFOLDED));
-    let part = |title: &str, rows: &[Markup]| {
+    let part = |title: &str, rows: &[Html]| {
         html! {
             table .nodes.(class) aria-label=(title) {
                 thead { tr { @for name in head { th scope="col" { (name) } } } }

@@ -1,11 +1,11 @@
 //! The page's list of what runs, and where to reach it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use opus_ipc::message::machines::RunningApp;
 
 use super::{findings::without_addresses, nodes::table, words};
 
-pub(super) fn section(apps: &[RunningApp]) -> Markup {
+pub(super) fn section(apps: &[RunningApp]) -> Html {
     let rows: Vec<_> = apps.iter().map(row).collect();
     let content = html! {
         (table("running", "Running applications", &["Name", "Kind", "State", "Address"], &rows))
@@ -19,7 +19,7 @@ pub(super) fn section(apps: &[RunningApp]) -> Markup {
     super::lead_section("running", "Running", &content)
 }
 
-fn row(app: &RunningApp) -> Markup {
+fn row(app: &RunningApp) -> Html {
     let (name, owner) = words::name_and_owner(&app.app);
     html! {
         tr id={ "running." (app.app) } {
@@ -40,7 +40,7 @@ fn row(app: &RunningApp) -> Markup {
     }
 }
 
-fn link(url: &str) -> Markup {
+fn link(url: &str) -> Html {
     let is_web = url.starts_with("http://") || url.starts_with("https://");
     html! { @if is_web { a href=(url) rel="noreferrer" { (url) } } @else { (url) } }
 }

@@ -1,6 +1,6 @@
 //! The page's section with each application's tree or replicas, and this node's place.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use opus_ipc::message::{
     ReplicaPage,
     survey::{OverlayTree, TreeMember},
@@ -19,7 +19,7 @@ const ROWS_MAX: usize = 3_000;
 /// Age from which the page points it out, seconds.
 const STALE_S: u64 = 6;
 
-pub(super) fn section(overview: &Overview, index: &NodeIndex<'_>) -> Markup {
+pub(super) fn section(overview: &Overview, index: &NodeIndex<'_>) -> Html {
     let mut rows = 0;
     let apps = overview
         .apps
@@ -41,7 +41,7 @@ pub(super) fn section(overview: &Overview, index: &NodeIndex<'_>) -> Markup {
     super::section("trees", "Trees and replicas", &content)
 }
 
-fn article(app: &AppOverview, index: &NodeIndex<'_>, has_room: bool) -> Markup {
+fn article(app: &AppOverview, index: &NodeIndex<'_>, has_room: bool) -> Html {
     let (name, owner) = words::name_and_owner(&app.app);
     let age_s = app.age_s + app.tree.as_ref().map_or(0, |it| it.age_ms / 1_000);
     html! {
@@ -79,7 +79,7 @@ fn article(app: &AppOverview, index: &NodeIndex<'_>, has_room: bool) -> Markup {
     }
 }
 
-fn tree(tree: &OverlayTree, index: &NodeIndex<'_>) -> Markup {
+fn tree(tree: &OverlayTree, index: &NodeIndex<'_>) -> Html {
     let title = format!("Tree of {}", words::name_and_owner(&tree.app).0);
     let rows: Vec<_> = tree
         .nodes
@@ -101,7 +101,7 @@ fn tree(tree: &OverlayTree, index: &NodeIndex<'_>) -> Markup {
     }
 }
 
-fn member(tree: &OverlayTree, member: &TreeMember, index: &NodeIndex<'_>) -> Markup {
+fn member(tree: &OverlayTree, member: &TreeMember, index: &NodeIndex<'_>) -> Html {
     html! {
         tr data-node=(member.peer) data-parent=[&member.parent] {
             th scope="row" data-depth=(member.depth) {
@@ -122,7 +122,7 @@ fn member(tree: &OverlayTree, member: &TreeMember, index: &NodeIndex<'_>) -> Mar
     }
 }
 
-fn partners(app: &AppOverview, index: &NodeIndex<'_>) -> Markup {
+fn partners(app: &AppOverview, index: &NodeIndex<'_>) -> Html {
     let title = format!("Partners in {}", words::name_and_owner(&app.app).0);
     let rows = app.partners.iter().map(|partner| {
         html! {
@@ -144,7 +144,7 @@ fn partners(app: &AppOverview, index: &NodeIndex<'_>) -> Markup {
 }
 
 /// Their addresses and URLs stay off the page.
-fn replicas(app: &AppOverview, list: &ReplicaPage, index: &NodeIndex<'_>) -> Markup {
+fn replicas(app: &AppOverview, list: &ReplicaPage, index: &NodeIndex<'_>) -> Html {
     let title = format!("Replicas of {}", words::name_and_owner(&app.app).0);
     let mut replicas: Vec<_> = list.nodes.iter().collect();
     replicas.sort_by_cached_key(|it| index.sort_key(&it.node));

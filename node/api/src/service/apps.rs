@@ -179,10 +179,7 @@ fn view(core: &mut Core, app: &opus_apps::AppRef) -> Result<AppView, Fault> {
         app: row.app.app.to_string(),
         spec,
         members: members as u64,
-        edges: status
-            .as_ref()
-            .map(|status| edges(core, status))
-            .unwrap_or_default(),
+        edges: status.as_ref().map_or_default(|status| edges(core, status)),
         rdp: status.as_ref().and_then(rdp).unwrap_or(1.0),
         cost: status
             .as_ref()

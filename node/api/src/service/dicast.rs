@@ -188,7 +188,7 @@ fn tree(core: &Core) -> Tree {
     let leaf = dicast.leaf().map(|(view, _)| view);
     Tree {
         cluster: leaf.map(cluster),
-        members: leaf.map(members).unwrap_or_default(),
+        members: leaf.map_or_default(members),
         path: dicast.path().iter().map(above).collect(),
         posts: dicast.agent_views().map(cluster).collect(),
         keys: dicast

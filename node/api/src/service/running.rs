@@ -59,12 +59,7 @@ fn entrances(ctx: &ServiceCtx) -> Vec<(String, String)> {
         .map(|state| (state.gate.app.to_string(), state.gate.url.to_string()))
         .collect();
 
-    for line in ctx
-        .shares()
-        .map(KeptShares::list)
-        .unwrap_or_default()
-        .shares
-    {
+    for line in ctx.shares().map_or_default(KeptShares::list).shares {
         entrances.extend(
             line.listen
                 .into_iter()

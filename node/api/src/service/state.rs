@@ -173,7 +173,6 @@ impl<'a> CallingProgram<'a> {
 
         if params.found {
             node.stores.found(overlay, &table).await?;
-            node.env.admit_founded(store, table.bytes_max);
         }
         Ok(Empty {})
     }

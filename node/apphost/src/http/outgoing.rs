@@ -46,7 +46,7 @@ impl Services {
         let tunnel = self.connect(request.uri()).await?;
 
         let path = request.uri().path_and_query().cloned();
-        *request.uri_mut() = path.map(Uri::from).unwrap_or_default();
+        *request.uri_mut() = path.map_or_default(Uri::from);
         let (mut sender, connection) = http1::Builder::new()
             .max_headers(HEADERS_MAX)
             .handshake(TokioIo::new(tunnel))
@@ -140,7 +140,7 @@ fn explain(origin: &str, error: &CallError) -> (String, Error) {
     let fault = error.fault();
     let cause = fault.map_or_else(|| error.to_string(), |fault| fault.msg.clone());
     let fix = fault.and_then(|fault| fault.help.as_ref());
-    let fix = fix.map(|fix| format!("; {fix}")).unwrap_or_default();
+    let fix = fix.map_or_default(|fix| format!("; {fix}"));
 
     let (outcome, error) = if fault.is_some_and(|fault| fault.code == Code::Denied) {
         ("denied a request to", Error::HttpRequestDenied)

@@ -231,8 +231,7 @@ impl Installer {
                 ..
             }) => format!(
                 "the service is ok: network {network}, connected peers: {peers}{}",
-                page.map(|url| format!("; its page is {url}"))
-                    .unwrap_or_default()
+                page.map_or_default(|url| format!("; its page is {url}"))
             ),
         });
         self.manager

@@ -130,8 +130,7 @@ impl Manager {
             let log = log.ok().filter(|log| !log.is_empty());
             let message = format!(
                 "the service is installed, but does not start; systemd keeps trying{}",
-                log.map(|log| format!(". Its log:\n{log}"))
-                    .unwrap_or_default()
+                log.map_or_default(|log| format!(". Its log:\n{log}"))
             );
             Failure::failed(message).help(format!("journalctl {unit} {UNIT}"))
         })

@@ -1,7 +1,8 @@
 //! The stores in `backup` and `restore`.
 
-use std::{fmt::Write, fs::File};
+use std::fs::File;
 
+use opus_apps::PeerName;
 use opus_daemon::backup::{BackupHeader, RestoredStore, SavedStore};
 use opus_ipc::message::state::StateExport;
 use opus_runtime::stores::StoppedStores;
@@ -27,12 +28,10 @@ pub(crate) fn export_copies(
     let (mut exports, mut failures) = (Vec::new(), Vec::new());
 
     for app in stores.apps() {
-        // A former host may still have a file, which is outdated.
         if !app
             .table
-            .hosts
-            .iter()
-            .any(|host| host.to_string() == header.peer)
+            .members()
+            .any(|node| PeerName(node).to_string() == header.peer)
         {
             continue;
         }
@@ -52,19 +51,15 @@ pub(crate) fn export_copies(
     (exports, failures)
 }
 
-pub(crate) fn report_restored(store: &RestoredStore) {
-    let SavedStore { app, table } = &store.saved;
+pub(crate) fn report_restored(store: &RestoredStore, me: &str) {
+    let app = &store.saved.app;
     let Some(export) = &store.export else {
         return note(&format!("the store of {app} is as it was at the backup"));
     };
 
-    let hosts = table.hosts.iter().fold(String::new(), |mut flags, host| {
-        write!(flags, " --host {host}").ok();
-        flags
-    });
     note(&format!(
         "the node fetches the store of {app} from its other hosts. If they are lost too, run: \
-         opus-node state restore {app} {}{hosts} --yes",
+         opus-node state restore {app} {} --host {me} --yes",
         word(&export.to_string_lossy())
     ));
 }

@@ -60,7 +60,9 @@ pub(crate) async fn stranded_stores(
             };
             let present = || table.hosts.iter().filter(|host| !gone.contains(&host.0));
             let staying = present().filter(|host| !going.contains(&host.0)).count();
-            if staying < present().count() && 2 * staying <= table.hosts.len() {
+            // Until a move is complete, a former host may have the only copy.
+            let is_moving = table.former.iter().any(|node| going.contains(&node.0));
+            if is_moving || staying < present().count() && 2 * staying <= table.hosts.len() {
                 stranded.push(line.app.clone());
             }
         }

@@ -28,7 +28,7 @@ pub enum ConfigError {
     /// A value is invalid for its key.
     #[error(
         "{key} ({origin}{}): {problem}",
-        line.map(|n| format!(", line {n}")).unwrap_or_default()
+        line.map_or_default(|n| format!(", line {n}"))
     )]
     Value {
         /// The key.

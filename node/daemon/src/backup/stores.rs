@@ -8,6 +8,7 @@ use std::{
 
 use opus_apps::{AppRef, StateTable, overlay_of};
 use opus_config::state::{self, STORE_EXTENSION, STORE_MOVED_EXTENSION};
+use opus_config::wall_clock::since_1970;
 use opus_keys::sys;
 use opus_runtime::stores::StoppedStores;
 use opus_store::{RestoredCopy, StoreId};
@@ -30,7 +31,7 @@ pub struct SavedStore {
     pub table: StateTable,
 }
 
-/// A store of which the restored node had no copy.
+/// A store that a restore has built, or has kept the export of.
 #[derive(Debug)]
 pub struct RestoredStore {
     pub saved: SavedStore,
@@ -53,9 +54,6 @@ impl SavedStore {
             group: self.table.group,
         };
         let (stores, saved) = (StoppedStores::of(data_dir), self.clone());
-        if stores.has_copy(store) {
-            return Ok(None);
-        }
         state::create_dir(&data_dir.join(STORES_DIR))?;
 
         let only = self
@@ -74,10 +72,20 @@ impl SavedStore {
             }));
         };
 
+        if stores.keep_usable(store)? {
+            return Ok(None);
+        }
         let mut export = ExportReader::new(BufReader::new(export)).map_err(io::Error::other)?;
+        let age_s = since_1970()
+            .as_secs()
+            .saturating_sub(export.header().created_s);
+        let origin = (
+            export.header().rev,
+            age_s.try_into().map_err(io::Error::other)?,
+        );
         let id = rand::TryRng::try_next_u64(&mut rand::rngs::SysRng).map_err(io::Error::other)?;
         stores.create(store, |file| {
-            let mut copy = RestoredCopy::begin(file, id, host.0, &self.table, export.header().rev)?;
+            let mut copy = RestoredCopy::begin(file, id, host.0, &self.table, origin)?;
             while let Some(entries) = export.batch().map_err(io::Error::other)? {
                 copy.add(entries)?;
             }

@@ -49,10 +49,8 @@ class Store {
    * @param {ReadOptions & { after?: string }} [options]
    */
   async list(prefix, options) {
-    /** @type {string[]} */
-    const keys = [];
-    for await (const page of this.#pages(prefix, false, options)) keys.push(...page.keys);
-    return keys;
+    const pages = await Array.fromAsync(this.#pages(prefix, false, options));
+    return pages.flatMap((page) => page.keys);
   }
 
   /**

@@ -56,7 +56,7 @@ pub enum BindError {
     /// Another process holds the data directory or the socket.
     #[error(
         "{} is in use{}: stop that node, or choose another --data-dir and --socket",
-        lock.display(), pid.map(|pid| format!(" by process {pid}")).unwrap_or_default()
+        lock.display(), pid.map_or_default(|pid| format!(" by process {pid}"))
     )]
     Held {
         /// The lock file.

@@ -211,8 +211,8 @@ async fn seals_long_and_direct_messages_of_many_senders() {
     for (sender, data, options) in &sent {
         sender.send_message(data.clone(), *options).await.unwrap();
     }
-    assert!(received(&cy).await == sent.each_ref().map(|it| it.1.clone()));
-    assert!(received(&bob).await == [200_000, 1, 3].map(pattern));
+    assert_eq!(received(&cy).await, sent.each_ref().map(|it| it.1.clone()));
+    assert_eq!(received(&bob).await, [200_000, 1, 3].map(pattern));
     assert_eq!((bob.refused(), cy.refused()), (0, 0));
 }
 

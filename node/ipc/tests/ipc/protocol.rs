@@ -456,7 +456,7 @@ async fn unread_replies_apply_back_pressure() {
     let mut bare = Bare::open(&server, Peer::admin()).await;
     let mut taken = 0_u32;
     let flood = async {
-        for call in 1.. {
+        for call in 1..=u32::MAX {
             bare.call(call, "ipc.schema", json!({})).await;
             taken = call;
         }

@@ -98,7 +98,7 @@ fn keep(
 /// The newest sample that is at least `span` old, or zero counts for a younger flow.
 fn before(samples: &VecDeque<(Time, FrameCounts)>, now: Time, span: Duration) -> FrameCounts {
     let old = samples.iter().rev().find(|(at, _)| now.since(*at) >= span);
-    old.map(|&(_, counts)| counts).unwrap_or_default()
+    old.map_or_default(|&(_, counts)| counts)
 }
 
 impl FlowHistories {

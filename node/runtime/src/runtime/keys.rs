@@ -182,7 +182,7 @@ mod tests {
         let mut keys = keys();
         let (first, mut first_reply) = keys.wait().unwrap();
         let (second, mut second_reply) = keys.wait().unwrap();
-        assert!(first != second);
+        assert_ne!(first, second);
         assert!(keys.on_refused(second, DicastRefusal::KeysFull));
         assert!(
             !keys.on_refused(second, DicastRefusal::KeysFull),

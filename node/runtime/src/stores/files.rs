@@ -182,13 +182,7 @@ impl StoreFiles {
     }
 
     pub(super) fn set_aside(&self, store: StoreId) -> io::Result<()> {
-        let spare = self.path(store, SPARE_EXTENSION);
-        let path = self.path(store, STORE_EXTENSION);
-        fs::rename(&path, &spare)?;
-        fs::rename(journal_of(&path), journal_of(&spare))?;
-
-        let now = SystemTime::UNIX_EPOCH + wall_clock::since_1970();
-        File::options().write(true).open(spare)?.set_modified(now)
+        set_aside_in(&self.dir, store)
     }
 
     pub(super) fn delete(&self, store: StoreId) -> io::Result<()> {
@@ -355,6 +349,35 @@ fn records_in(dir: &Path) -> BTreeMap<OverlayId, Arc<StoreApp>> {
         Some((app.id().overlay, Arc::new(app)))
     });
     apps.collect()
+}
+
+/// Of two damaged files, the larger stays: the successor of a last copy is empty.
+fn set_aside_in(dir: &Path, store: StoreId) -> io::Result<()> {
+    let (path, spare) = (
+        path_in(dir, store, STORE_EXTENSION),
+        path_in(dir, store, SPARE_EXTENSION),
+    );
+    let bytes = |path: &Path| {
+        let parts = [path.metadata(), journal_of(path).metadata()]
+            .into_iter()
+            .flatten();
+        parts
+            .map(|file| opus_keys::sys::allocated_bytes(&file))
+            .sum::<u64>()
+    };
+    if bytes(&spare) > bytes(&path) {
+        return remove_files(&path);
+    }
+
+    // After a crash in between, either name has both files.
+    if journal_of(&path).exists() {
+        fs::copy(journal_of(&path), journal_of(&spare))?;
+    }
+    fs::rename(&path, &spare)?;
+    drop(fs::remove_file(journal_of(&path)));
+
+    let now = SystemTime::UNIX_EPOCH + wall_clock::since_1970();
+    File::options().write(true).open(spare)?.set_modified(now)
 }
 
 fn paths_in(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {

@@ -37,6 +37,11 @@ impl RunningCopy {
 
     /// Messages keep their order if their futures are first polled in that order.
     pub(crate) async fn on_raft(&self, node: NodeId, header: Header, ask: RaftAsk) -> Reply {
+        if let RaftAsk::Append(_, _, _, Some(committed)) = &ask
+            && header.1 != self.disk().id()
+        {
+            self.require_latest(committed.index(), true)?;
+        }
         if let Err(reply) = self.transport.admit(node, header) {
             return *reply;
         }

@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, convert::Infallible, io, time::Duration};
 
 use futures::future::join_all;
-use openraft::{RaftLogReader, raft::VoteRequest, storage::RaftLogStorage};
+use openraft::{
+    RaftLogReader, async_runtime::watch::WatchReceiver as _, raft::VoteRequest,
+    storage::RaftLogStorage,
+};
 use opus_core::NodeId;
 use opus_ipc::message::Fault;
 use tokio::time::{sleep, timeout};
@@ -12,6 +15,7 @@ use super::RunningCopy;
 use crate::{
     environment::StoreLane,
     raft::{LogId, Vote},
+    storage::damaged,
     trust::{Doubt, Floor, Standing, Trust, contradicts, floor_of},
     wire::{Answer, Ask, unavailable},
 };
@@ -78,6 +82,23 @@ impl RunningCopy {
                 }
             }
         }
+    }
+
+    /// In one history, no copy is ahead of the only voter. If one has applied `index`, this file
+    /// comes from a backup. It gives way to a leader, and otherwise waits.
+    pub(super) fn require_latest(&self, index: u64, is_leading: bool) -> Result<(), Fault> {
+        let last = self.raft.metrics().borrow_watched().last_log_index;
+        if Some(index) <= last || !self.has_data() || self.voter_nodes() != [self.env().me()] {
+            return Ok(());
+        }
+
+        if is_leading {
+            self.transport
+                .change_trust(Trust::Full, Trust::Doubted(Doubt::Restored));
+            self.disk()
+                .fail(&damaged("the store has moved on since its backup"));
+        }
+        Err(unavailable("the copies come from different backups"))
     }
 
     /// Stops this copy if a leader with `vote` has `entries` in place of those that it has applied.

@@ -12,7 +12,6 @@ use super::{RunningCopy, no_data};
 use crate::{
     environment::{LinkError, StoreLane},
     raft::CopyId,
-    storage::damaged,
     wire::{Answer, Ask, CopyRole, Reply, Survey, SurveyedMember, unavailable, unexpected},
 };
 
@@ -125,8 +124,8 @@ impl RunningCopy {
             reply.await.map_err(|fault| unavailable(fault.msg))?
         };
 
-        let differs = if let Answer::Hello(_, index, digest, _) = answer {
-            self.machine.differs(index, digest)
+        let differs = if let Answer::Hello(copy, index, digest, _) = answer {
+            self.raft.voter_ids().any(|voter| voter == copy) && self.machine.differs(index, digest)
         } else {
             matches!(answer, Answer::Diverged)
         };
@@ -138,16 +137,7 @@ impl RunningCopy {
         let Answer::Hello(copy, index, _, is_leading) = answer else {
             return Err(unexpected());
         };
-        let last = self.raft.metrics().borrow_watched().last_log_index;
-        if Some(index) > last && self.voter_nodes() == [self.env().me()] && self.has_data() {
-            // In one history, no copy is ahead of the only voter. This one comes from a backup.
-            let cause = "its copy has later entries than this one";
-            if is_leading {
-                self.disk()
-                    .fail(&damaged("the store has moved on since its backup"));
-            }
-            return Err(unavailable(cause));
-        }
+        self.require_latest(index, is_leading)?;
         self.transport.hear(node, copy, None).ok();
         self.transport.time(node, sent_at);
         Ok(Greeting {

@@ -9,7 +9,7 @@ use opus_core::NodeId;
 use opus_ipc::message::state::{StateEntry, StatePage};
 
 use super::{
-    Commit, Disk, LOCAL, PAGE_ROWS_MAX, ROWS, Scan, Summary, export_page, io_error,
+    Commit, Disk, LOCAL, PAGE_ROWS_MAX, ROWS, Scan, Summary, damaged, export_page, io_error,
     log::PURGED_ROW, machine::digest_of, put, view::pack,
 };
 use crate::{
@@ -19,8 +19,10 @@ use crate::{
     raft::{CopyId, LogId, LogIdForm, MembershipForm},
 };
 
-/// The lost copy has used revisions after its backup, which no condition may match again.
+/// The lost copy has used revisions after its backup, which no condition may match again. So may
+/// an earlier restore, which is why the backup's age counts too.
 const REVISIONS_SKIPPED: u64 = 1 << 32;
+const REVISIONS_PER_S: u64 = 1 << 10;
 
 /// The pages of an export.
 #[derive(Debug)]
@@ -47,7 +49,7 @@ impl StoppedExport {
     pub fn page(&self, cursor: Option<Bytes>) -> io::Result<StatePage> {
         let totals = &self.0.summary.totals;
         let settings = totals.settings.as_ref();
-        let settings = settings.ok_or_else(|| io::Error::other("its copy is empty"))?;
+        let settings = settings.ok_or_else(|| damaged("its copy is empty"))?;
         let found = self.0.page(&cursor.unwrap_or_default(), PAGE_ROWS_MAX)?;
         let found = found.map_err(|fault| io::Error::other(fault.msg))?;
 
@@ -60,13 +62,13 @@ impl StoppedExport {
 }
 
 impl RestoredCopy {
-    /// `file` is empty, `id` a random number, and `rev` the revision of the export.
+    /// `file` is empty, `id` a random number, and `rev` and `age_s` are those of the export.
     pub fn begin(
         file: StoreFile,
         id: CopyId,
         host: NodeId,
         table: &StateTable,
-        rev: u64,
+        (rev, age_s): (u64, u32),
     ) -> io::Result<Self> {
         let first = LogIdForm::from(LogId::new(
             LeaderId {
@@ -80,7 +82,8 @@ impl RestoredCopy {
             membership: Some((first, MembershipForm::alone(id, host))),
             ..Summary::default()
         };
-        summary.totals.rev = rev.saturating_add(REVISIONS_SKIPPED);
+        summary.totals.rev =
+            rev.saturating_add(REVISIONS_SKIPPED + REVISIONS_PER_S * u64::from(age_s));
         summary.totals.configure(Settings::new(table, 1));
 
         let disk = Disk::open_as(id, None, file, true)?;

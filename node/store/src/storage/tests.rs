@@ -337,11 +337,7 @@ async fn scan_keeps_its_revision_while_all_rows_change() {
     while let Some(after) = next {
         round += 1;
         for name in 0..42 {
-            change(
-                name,
-                Some(round).filter(|_| (name + u64::from(round)) % 3 == 0),
-            )
-            .await;
+            change(name, ((name + u64::from(round)) % 3 == 0).then_some(round)).await;
         }
         let page = scan.page(&after, 9).unwrap().unwrap();
         scan.release(after);

@@ -93,6 +93,7 @@ impl Stores {
             hosts: vec![self.env.me()],
             ..Settings::new(table, 0)
         };
+        self.env.admit_founded(store, table.bytes_max);
         self.host(store)?.found(settings).await
     }
 
@@ -198,13 +199,14 @@ impl Stores {
                 .await?;
         }
         self.keep_founded(store, &app.table);
-        let start = || Keeper::start(Arc::clone(&self.env), store, Some(app));
+        let start = || Keeper::start(Arc::clone(&self.env), store, Some(Arc::clone(&app)));
         let mut state = lock(&self.copies)
             .entry(store)
             .or_insert_with(start)
             .state();
 
         state.wait_for(|state| !state.is_starting()).await.ok();
+        self.env.admit_founded(store, app.table.bytes_max);
         self.host(store)?.standing().await.map(Answer::Standing)
     }
 

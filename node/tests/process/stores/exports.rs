@@ -136,6 +136,20 @@ async fn backup_brings_back_a_store_whose_only_host_is_lost() {
         own(&bench, "state add api n").await;
         node.stop().await;
     }
+
+    // A node that has lost only the file begins an empty one, which is no copy.
+    let files = fs::read_dir(bench.path("a/d/stores")).unwrap().flatten();
+    for path in files.map(|file| file.path()) {
+        if path.to_string_lossy().contains(".redb") {
+            fs::remove_file(path).unwrap();
+        }
+    }
+    node.start().await;
+    own_fails(&bench, "state get api k", 6, "not received").await;
+    node.stop().await;
+    bench.text("--data-dir a/d restore running.bak").await;
+    node.start().await;
+    assert_eq!(own(&bench, "state get api k").await, "running");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -158,12 +172,7 @@ async fn backup_keeps_the_export_of_a_store_with_other_hosts() {
     own_fails(&bench, "state get api k", 6, "majority").await;
 
     let (_, command) = restored.split_once("run: opus-node ").unwrap();
-    let (command, _) = command.split_once(" --host").unwrap();
-    own(
-        &bench,
-        &format!("{command} {} --yes", host_flags(&[&node]).await),
-    )
-    .await;
+    own(&bench, command.lines().next().unwrap()).await;
     assert_eq!(own(&bench, "state get api k").await, "saved");
 }
 

@@ -110,7 +110,7 @@ fn describe(error: &reqwest::Error) -> String {
     }
 
     let causes = std::iter::successors(Some(error as &dyn StdError), |&error| error.source());
-    causes.last().map(ToString::to_string).unwrap_or_default()
+    causes.last().map_or_default(ToString::to_string)
 }
 
 #[cfg(test)]

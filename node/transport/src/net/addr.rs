@@ -27,7 +27,7 @@ pub fn hint_of(addresses: &[Multiaddr], port: Option<u16>) -> Hint {
 
 /// Like [`hint_of`], for this node itself, which knows whether it is behind a router.
 pub fn own_hint(router: Option<HomeRouter>, addresses: &[Multiaddr], port: Option<u16>) -> Hint {
-    let mut bytes = router.map(Hint::behind).unwrap_or_default().0.into_vec();
+    let mut bytes = router.map_or_default(Hint::behind).0.into_vec();
     let tail = port.map(|port| [&[PORT_MARK], &port.to_be_bytes()[..]].concat());
     let tail = tail.unwrap_or_default();
     for address in addresses.iter().take(HINT_ADDRESSES_MAX) {

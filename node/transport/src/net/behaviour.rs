@@ -1,5 +1,10 @@
 //! The node's composed behaviour. The order is limits, Opus protocols, NAT traversal, frames.
 
+#![expect(
+    unreachable_code,
+    reason = "libp2p's derive wraps events that never occur"
+)]
+
 use std::{
     num::{NonZeroU32, NonZeroUsize},
     ops::{Deref, DerefMut},

@@ -437,9 +437,7 @@ impl NetworkBehaviour for Behaviour {
         _: Endpoint,
     ) -> Result<Vec<Multiaddr>, ConnectionDenied> {
         self.dials.on_started(id, peer, addresses);
-        Ok(peer
-            .map(|peer| self.book.addresses_to_dial(&peer))
-            .unwrap_or_default())
+        Ok(peer.map_or_default(|peer| self.book.addresses_to_dial(&peer)))
     }
 
     fn handle_established_outbound_connection(

@@ -60,8 +60,7 @@ impl SiteRelease {
                 source,
                 manifest
                     .file(path)
-                    .map(|file| file.pieces.clone())
-                    .unwrap_or_default(),
+                    .map_or_default(|file| file.pieces.clone()),
                 FILE_BYTES_MAX,
             )
         };

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, path::PathBuf};
 
 use anyhow::Context;
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 use opus_sim::{Judgement, ScenarioFile, ScenarioKind, ScenarioRun};
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -261,13 +261,13 @@ fn cell(value: &Value) -> String {
     }
 }
 
-fn page(name: &str, claim: &str, sections: &[RunSection]) -> Markup {
+fn page(name: &str, claim: &str, sections: &[RunSection]) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
             meta charset="utf-8";
             title { (name) }
-            style { (PreEscaped(STYLE)) }
+            style { (Html::from_already_escaped_const(STYLE)) }
             h1 { (name) }
             p { (claim) }
             @for section in sections {
@@ -275,7 +275,7 @@ fn page(name: &str, claim: &str, sections: &[RunSection]) -> Markup {
                 @for failure in &section.failures { p.bad { (failure) } }
                 @for miss in &section.known { p { (miss) } }
                 @for violation in &section.violations { pre { (violation) } }
-                (PreEscaped(&section.charts))
+                (Html::from_already_escaped(section.charts.clone()))
                 table {
                     @for row in &section.figures { tr { @for cell in row { td { (cell) } } } }
                 }

@@ -41,9 +41,7 @@ impl Directory {
 
     pub(super) fn contacts(&self, now: Time, name: DirectoryName) -> Vec<Contact> {
         let record = self.records.get(&name).filter(|(_, until)| now < *until);
-        record
-            .map(|(contacts, _)| contacts.clone())
-            .unwrap_or_default()
+        record.map_or_default(|(contacts, _)| contacts.clone())
     }
 }
 

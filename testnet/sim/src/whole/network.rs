@@ -169,7 +169,7 @@ impl<'a> WholeNetwork<'a> {
         let router = self.driver.router_of(node);
         let me = Contact {
             id: id_of(node),
-            hint: router.map(Hint::behind).unwrap_or_default(),
+            hint: router.map_or_default(Hint::behind),
         };
 
         let stack = Node::with_all_machines(config, me.clone(), &seed, boots);

@@ -155,7 +155,7 @@ fn sixteen_keys_cost_more_traffic_than_one() {
     scenario.keys = 1;
     let one = run(&scenario).bytes_per_node_per_s_mean;
     assert!(many > one, "{many:?} and {one:?}");
-    assert!(self::scenario("dicast-scale").sizes().len() == 1);
+    assert_eq!(self::scenario("dicast-scale").sizes().len(), 1);
 }
 
 #[test]

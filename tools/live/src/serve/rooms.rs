@@ -95,7 +95,7 @@ impl Rooms {
             refused: self.options.limits.refused(),
         };
         let rooms = self.all.iter().map(|room| {
-            let totals = room.open().map(RelaySite::totals).unwrap_or_default();
+            let totals = room.open().map_or_default(RelaySite::totals);
             (room.name.as_str(), self.status(room), totals)
         });
         let text = metrics::render(&rooms.collect::<Vec<_>>(), &port);

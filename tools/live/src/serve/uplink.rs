@@ -65,7 +65,7 @@ impl UploadLimit {
         let (now, cost) = (self.now_ns(), self.cost_ns(bytes));
         let take = |busy| Some(extend(busy, now, cost)).filter(|&end| end <= now);
         let busy = &self.busy_until_ns;
-        self.queued.load(Relaxed) == 0 && busy.fetch_update(Relaxed, Relaxed, take).is_ok()
+        self.queued.load(Relaxed) == 0 && busy.try_update(Relaxed, Relaxed, take).is_ok()
     }
 
     /// Waits for a turn in `lane`, and returns the granted part of `bytes`.
@@ -76,7 +76,7 @@ impl UploadLimit {
         let granted = bytes.min(usize::try_from(ten_ms).expect("at most TURN_MAX"));
         let (now, cost) = (self.now_ns(), self.cost_ns(granted));
         let take = |busy| Some(extend(busy, now, cost));
-        let (Ok(before) | Err(before)) = self.busy_until_ns.fetch_update(Relaxed, Relaxed, take);
+        let (Ok(before) | Err(before)) = self.busy_until_ns.try_update(Relaxed, Relaxed, take);
         let end = extend(before, now, cost);
         if end > now {
             sleep_until(self.epoch + Duration::from_nanos(end)).await;

@@ -46,7 +46,7 @@ pub(crate) fn headline(name: &str, status: &EventStatus) -> String {
         .filter(|it| it.status.state == status.state);
     let mut audiences = current.map(|it| &it.status.audience);
     let title = audiences.clone().find_map(|it| it.title.as_ref());
-    let title = title.map(|it| format!(": {it}")).unwrap_or_default();
+    let title = title.map_or_default(|it| format!(": {it}"));
     match status.state {
         _ if audiences.any(|it| it.on_break) => format!("{name} is on a break{title}"),
         RelayState::Live => format!("{name} is on the air{title}"),

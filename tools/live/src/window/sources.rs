@@ -92,7 +92,7 @@ impl Sources {
     /// Moves a source to the front.
     fn touch(&mut self, source: &Arc<SourceInfo>) -> &mut Activity {
         let known = self.position(source).map(|index| self.recent.remove(index));
-        let (serial, numbers) = known.map(|it| (it.serial, it.numbers)).unwrap_or_default();
+        let (serial, numbers) = known.map_or_default(|it| (it.serial, it.numbers));
         let activity = Activity {
             source: Arc::clone(source),
             serial,

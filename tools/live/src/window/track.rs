@@ -234,7 +234,7 @@ impl TrackWindow {
             track: Arc::clone(&self.track),
             playlist,
             newest: self.slots.iter().rev().find_map(Slot::info).cloned(),
-            overdue_at: Some(self.overdue_at).filter(|_| !ended),
+            overdue_at: (!ended).then_some(self.overdue_at),
             pending: self.slots.len() - segments.len(),
             peak_bits_per_s: peak.unwrap_or(0),
             segments,

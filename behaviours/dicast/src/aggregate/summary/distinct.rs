@@ -105,7 +105,7 @@ impl Pack for Distinct {
             }
             return;
         }
-        for four in self.registers.chunks_exact(4) {
+        for four in self.registers.as_chunks::<4>().0 {
             let bits = four
                 .iter()
                 .rev()
@@ -130,7 +130,7 @@ impl Pack for Distinct {
             }
             return Ok(sketch);
         }
-        for four in sketch.registers.chunks_exact_mut(4) {
+        for four in sketch.registers.as_chunks_mut::<4>().0 {
             let [a, b, c] = Pack::unpack(from)?;
             let bits = u32::from_le_bytes([a, b, c, 0]);
             for (run, shift) in four.iter_mut().zip([0, 6, 12, 18]) {

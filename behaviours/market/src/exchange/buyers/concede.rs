@@ -108,7 +108,7 @@ impl Buyers {
 
     /// Handles the vote of the target cell. `None` means that it timed out.
     pub(crate) fn on_move_vote(&mut self, ctx: &mut ExchangeCtx, key: Key, vote: Option<&Vote>) {
-        let costs = vote.map(|vote| vote.costs.0.as_slice()).unwrap_or_default();
+        let costs = vote.map_or_default(|vote| vote.costs.0.as_slice());
         let Some(concession) = ctx.tasks.concession(key) else {
             return;
         };

@@ -177,7 +177,7 @@ impl Buyers {
         let Some(purchase) = buyer.purchases.get_mut(&serial) else {
             return;
         };
-        let costs = vote.map(|vote| vote.costs.0.as_slice()).unwrap_or_default();
+        let costs = vote.map_or_default(|vote| vote.costs.0.as_slice());
         let holding = &mut buyer.holding;
         // The source cell may have fallen silent in the meantime, which loses its slots.
         let most = purchase.from.map_or(purchase.slots, |from| {

@@ -45,9 +45,7 @@ pub(in crate::service) async fn serve(
         Some(_) => Exposure::Tested(None),
     };
     if is_component(conn) {
-        let own = components
-            .map(|it| it.ports_of(overlay))
-            .unwrap_or_default();
+        let own = components.map_or_default(|it| it.ports_of(overlay));
         ports = own.into_iter().map(|port| own_port(port, &ports)).collect();
     }
     let is_tested = matches!(exposure, Exposure::Tested(_));

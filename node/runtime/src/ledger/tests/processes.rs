@@ -37,7 +37,7 @@ async fn appends_until_it_is_killed() {
     let rows = ledger.usage(by_epoch).await.unwrap();
     let last = rows.last().and_then(|row| row.epoch).unwrap_or(0);
     let mut ended = ledger.ended();
-    for epoch in last + 1.. {
+    for epoch in last + 1..=u64::MAX {
         ledger.append(epoch, vec![used(1, epoch)]).unwrap();
         ended.changed().await.unwrap();
         println!(" {epoch}");

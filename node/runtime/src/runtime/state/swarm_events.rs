@@ -312,7 +312,7 @@ impl Core {
                 && !supports_kad;
             link.is_autonat_server = info.protocols.contains(&autonat::v1::DEFAULT_PROTOCOL_NAME);
             if let Some(end) = link.connections.get_mut(&connection_id) {
-                let observed = Some(&info.observed_addr).filter(|_| !end.is_relayed);
+                let observed = (!end.is_relayed).then_some(&info.observed_addr);
                 end.observed = observed.filter(|at| is_global(at)).and_then(ip_of);
                 end.observed_port = observed.and_then(addr::port_of);
                 end.is_called_by_name = observed.is_some_and(addr::is_name);

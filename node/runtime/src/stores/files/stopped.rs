@@ -8,9 +8,11 @@ use std::{
 };
 
 use opus_config::state::{self, STORE_EXTENSION, STORE_MOVED_EXTENSION, STORES_DIR};
-use opus_store::{StoppedExport, StoreApp, StoreFile, StoreId};
+use opus_store::{StoppedExport, StoreApp, StoreFile, StoreId, is_damage};
 
-use super::{EXPORT_EXTENSION, journal_of, open_files, path_in, records_in, remove_files};
+use super::{
+    EXPORT_EXTENSION, journal_of, open_files, path_in, records_in, remove_files, set_aside_in,
+};
 
 /// A file that a restore is building.
 const UNFINISHED_EXTENSION: &str = "unfinished";
@@ -35,7 +37,18 @@ impl StoppedStores {
             .collect()
     }
 
-    pub fn has_copy(&self, store: StoreId) -> bool {
+    /// Whether `store` has a copy with data. An empty or damaged one is set aside.
+    pub fn keep_usable(&self, store: StoreId) -> io::Result<bool> {
+        if !self.has_copy(store) {
+            return Ok(false);
+        }
+        match self.export(store).and_then(|export| export.page(None)) {
+            Err(error) if is_damage(&error) => set_aside_in(&self.dir, store).map(|()| false),
+            page => page.map(|_| true),
+        }
+    }
+
+    fn has_copy(&self, store: StoreId) -> bool {
         path_in(&self.dir, store, STORE_EXTENSION).exists()
     }
 

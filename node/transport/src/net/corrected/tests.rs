@@ -1,5 +1,10 @@
 //! The corrections, with libp2p's real behaviours.
 
+#![expect(
+    unreachable_code,
+    reason = "libp2p's derive wraps events that never occur"
+)]
+
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     task::Waker,

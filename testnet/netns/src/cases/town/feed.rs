@@ -254,8 +254,7 @@ impl Feed {
         errors
             .lines()
             .last()
-            .map(|line| format!(" ({line})"))
-            .unwrap_or_default()
+            .map_or_default(|line| format!(" ({line})"))
     }
 
     /// A file that the program has not created yet is empty.

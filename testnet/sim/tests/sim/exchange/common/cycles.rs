@@ -49,7 +49,7 @@ impl<'a> State<'a> {
         }
         for (pair, demand) in scene.pairs.iter().enumerate() {
             for &(cell, Money(cost)) in &demand.costs {
-                state.costs[pair][cell] = Some(cost).filter(|_| scene.cells[cell].0 > 0);
+                state.costs[pair][cell] = (scene.cells[cell].0 > 0).then_some(cost);
             }
         }
         state
