@@ -240,7 +240,8 @@ async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
     let program = CallingProgram { ctx, conn };
     // The calls of stores pin a name when they look it up.
     if !matches!(request,
-        Request::NameSet(..) | Request::StateGet(..) | Request::StateList(..) | Request::StateCommit(..)
+        Request::NameSet(..)
+            | Request::StateGet(..) | Request::StateList(..) | Request::StateCommit(..)
     ) {
         names::pin_on_use(ctx, request.app()).await;
     }

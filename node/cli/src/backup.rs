@@ -61,9 +61,7 @@ pub(super) fn backup(
         note("the network's key is not at this machine's default place, so the backup lacks it");
     }
     if summary.keys.iter().any(|name| name == "owner.key") {
-        note(
-            "the backup has no store that only other nodes host; `opus-node state export` saves one",
-        );
+        note("the backup has only the stores that this node hosts; `state export` saves others");
     }
     if !failures.is_empty() {
         let failures = failures.join("; ");

@@ -12,7 +12,8 @@ use futures::future::BoxFuture;
 use opus_apps::{Precedence, Spec};
 use opus_config::{state::StateDir, wall_clock};
 use opus_core::{NodeId, OverlayId};
-use opus_store::{Environment, LinkError, StoreApp, StoreFile, StoreId, StoreLane, Stores};
+use opus_store::{Environment, LinkError, StoreFile, StoreLane, Stores};
+pub use opus_store::{RestoredCopy, StoreApp, StoreId};
 use opus_transport::task::{lock, spawn};
 use tokio::{task::spawn_blocking, time::sleep};
 

@@ -304,7 +304,10 @@ impl Disk {
             doubt: self.doubt(),
         };
         let result = self.with_database(|database| {
-            let writing = database.begin_write().map_err(io_error)?;
+            let mut writing = database.begin_write().map_err(io_error)?;
+            // Otherwise redb would take later damage for a torn commit, and go back to the previous
+            // one. Nor could it open a damaged file for an export.
+            writing.set_quick_repair(true);
             let result = change(&writing)?;
             put(
                 &mut writing.open_table(LOCAL).map_err(io_error)?,

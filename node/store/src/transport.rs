@@ -148,8 +148,10 @@ impl Transport {
 
     /// Checks the header of a Raft message. Errors: the reply to send instead.
     pub(crate) fn admit(&self, node: NodeId, header: Header) -> Result<(), Box<Reply>> {
-        let Header(from, to, stamp, seen) = header;
+        let Header(from, to, stamp, seen, round_trip_ms) = header;
         let heard = self.hear(node, from, Some(stamp));
+        // A follower asks too rarely to notice a change.
+        lock(&self.peers).time(node, Duration::from_millis(round_trip_ms.into()));
         if to != self.disk.id() {
             return Err(Box::new(Ok(Answer::Stranger(self.disk.id()))));
         }
@@ -217,7 +219,15 @@ impl MemberLink {
             return futures::future::err(misfit()).boxed();
         }
         let seen = lock(&transport.peers).stamp(node, copy);
-        let header = Header(transport.disk.id(), copy, transport.stamp(), seen);
+        let round_trip = lock(&transport.peers).round_trip(&[node]);
+        let round_trip_ms = round_trip.as_millis().try_into().unwrap_or(u16::MAX);
+        let header = Header(
+            transport.disk.id(),
+            copy,
+            transport.stamp(),
+            seen,
+            round_trip_ms,
+        );
         let reply = transport.request(node, lane, &Ask::Raft(header, ask));
         let sent_at = (lane == StoreLane::Urgent).then(|| transport.env.now());
 

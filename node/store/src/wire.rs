@@ -79,13 +79,15 @@ pub(crate) struct StagedStore {
     pub(crate) table: StateTable,
 }
 
-/// The sender's copy, the recipient's, the sender's stamp, and the highest seen of the recipient.
+/// The sender's copy, the recipient's, the sender's stamp, the highest seen of the recipient, and
+/// the round trip between them in milliseconds.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Header(
     pub(crate) CopyId,
     pub(crate) CopyId,
     pub(crate) Stamp,
     pub(crate) Option<Stamp>,
+    pub(crate) u16,
 );
 
 /// The syncs of a file, and a number drawn when it was opened. See [`crate::peers`].
@@ -207,9 +209,9 @@ pub(crate) enum Answer {
     /// Two copies of the group differ, so all stop.
     Diverged,
     Standing(Standing),
-    /// The copy, its applied index, its digest there, and whether it leads.
+    /// The copy, its applied index, its digest there, and its role if it is among the voters.
     #[serde(rename = "h")]
-    Hello(CopyId, u64, u64, bool),
+    Hello(CopyId, u64, u64, CopyRole),
     #[serde(rename = "i")]
     Index(u64),
     /// The index of the last write, and the outcome of each.

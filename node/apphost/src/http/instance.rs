@@ -9,14 +9,17 @@ use hyper::{Request, Response, StatusCode, body::Frame};
 use opus_web::{Body, DrainedBody, Handler, log, plain};
 use tokio::{
     sync::{oneshot, watch},
-    task::{JoinHandle, yield_now},
+    task::yield_now,
     time::{sleep, timeout},
 };
 use wasmtime::{Result, Store, UpdateDeadline, bail, component::ResourceTable, format_err};
 use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView};
 use wasmtime_wasi_http::{
     WasiBody, WasiHttpCtx, WasiHttpCtxView, WasiHttpView,
-    p2::bindings::{ProxyPre, http::types::Scheme},
+    p2::{
+        bindings::{ProxyPre, http::types::Scheme},
+        body::{HostOutgoingBody, StreamContext},
+    },
 };
 
 use super::{
@@ -111,7 +114,9 @@ impl LoadedComponent {
             let out = store.data_mut().http().new_response_outparam(sender)?;
             let instance = proxy.instantiate_async(&mut store).await?;
             let handler = instance.wasi_http_incoming_handler();
-            handler.call_handle(&mut store, request, out).await
+            handler.call_handle(&mut store, request, out).await?;
+            store.data_mut().finish_bodies();
+            Ok(())
         };
         let task_label = label.to_owned();
         let task = tokio::spawn(async move {
@@ -130,7 +135,7 @@ impl LoadedComponent {
             result.is_ok()
         });
         match response.await {
-            Ok(Ok(response)) => return Ok(response.map(|body| watched(body, progress, task))),
+            Ok(Ok(response)) => return Ok(response.map(|body| watched(body, progress))),
             Ok(Err(code)) => log(format!("opus: {label} failed: it returned {code}")),
             Err(_) => {
                 drop(progress);
@@ -208,21 +213,13 @@ async fn supervise(
     }
 }
 
-/// Reports the progress of `body`, and ends it with an error if the instance has failed. The
-/// library ends the body of a dropped instance as if it were complete.
-fn watched(body: WasiBody, progress: watch::Sender<Duration>, task: JoinHandle<bool>) -> Body {
+/// Reports the progress of `body`.
+fn watched(body: WasiBody, progress: watch::Sender<Duration>) -> Body {
     progress.send_replace(PAUSE_MAX);
-    let failure = stream::once(async {
-        // There is one thread, so a task that dropped its instance has also finished.
-        let has_failed = task.is_finished() && !task.await.unwrap_or(false);
-        has_failed.then(|| Err(io::Error::other("the instance failed")))
-    });
     let frames = BodyStream::new(body.map_err(io::Error::other))
         .flat_map(|frame| stream::iter(slices(frame)))
         .inspect(move |_| progress.send_modify(|_| ()));
-    Body::new(StreamBody::new(
-        frames.chain(failure.flat_map(stream::iter)),
-    ))
+    Body::new(StreamBody::new(frames))
 }
 
 /// Splits a frame, because hyper takes one of any size even if its client reads nothing.
@@ -250,6 +247,17 @@ pub struct InstanceState {
 impl InstanceState {
     pub(super) fn imports(&mut self) -> &mut Imports {
         &mut self.imports
+    }
+
+    /// Completes the bodies that a guest has left open when it returns. The library would cut them.
+    fn finish_bodies(&mut self) {
+        for (_, entry) in self.table.iter_mut() {
+            if let Some(body) = entry.into_entry_mut().downcast_mut::<HostOutgoingBody>() {
+                let (unused, _) = HostOutgoingBody::new(StreamContext::Response, None, 1, 1);
+                // One that is shorter than its declared length is cut.
+                std::mem::replace(body, unused).finish(None).ok();
+            }
+        }
     }
 }
 

@@ -5,8 +5,7 @@ use std::fs::File;
 use opus_apps::PeerName;
 use opus_daemon::backup::{BackupHeader, RestoredStore, SavedStore};
 use opus_ipc::message::state::StateExport;
-use opus_runtime::stores::StoppedStores;
-use opus_store::StoreApp;
+use opus_runtime::stores::{StoppedStores, StoreApp};
 
 use super::export::{WrittenExport, write_export};
 use crate::{

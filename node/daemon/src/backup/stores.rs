@@ -10,8 +10,7 @@ use opus_apps::{AppRef, StateTable, overlay_of};
 use opus_config::state::{self, STORE_EXTENSION, STORE_MOVED_EXTENSION};
 use opus_config::wall_clock::since_1970;
 use opus_keys::sys;
-use opus_runtime::stores::StoppedStores;
-use opus_store::{RestoredCopy, StoreId};
+use opus_runtime::stores::{RestoredCopy, StoppedStores, StoreId};
 use serde::{Deserialize, Serialize};
 use walkdir::WalkDir;
 

@@ -24,7 +24,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Greeting {
     copy: CopyId,
     index: u64,
-    is_leading: bool,
+    role: CopyRole,
 }
 
 impl RunningCopy {
@@ -34,12 +34,14 @@ impl RunningCopy {
         }
         let summary = self.summary.borrow().clone();
         let (index, digest) = (summary.index(), summary.digest);
-        Ok(Answer::Hello(
-            self.disk().id(),
-            index,
-            digest,
-            self.is_leading(),
-        ))
+        let role = if self.is_leading() {
+            CopyRole::Leader
+        } else if self.require_trust().is_ok() {
+            CopyRole::Follower
+        } else {
+            CopyRole::Joining
+        };
+        Ok(Answer::Hello(self.disk().id(), index, digest, role))
     }
 
     /// The leader's survey, since it has links to all members; or else this copy's own.
@@ -74,10 +76,8 @@ impl RunningCopy {
 
         let voters: BTreeSet<CopyId> = self.raft.voter_ids().collect();
         let role = |greeting: &Greeting| {
-            if greeting.is_leading {
-                CopyRole::Leader
-            } else if voters.contains(&greeting.copy) {
-                CopyRole::Follower
+            if greeting.role == CopyRole::Leader || voters.contains(&greeting.copy) {
+                greeting.role
             } else {
                 CopyRole::Joining
             }
@@ -134,16 +134,12 @@ impl RunningCopy {
             self.require_trust()?;
         }
 
-        let Answer::Hello(copy, index, _, is_leading) = answer else {
+        let Answer::Hello(copy, index, _, role) = answer else {
             return Err(unexpected());
         };
-        self.require_latest(index, is_leading)?;
+        self.require_latest(index, role == CopyRole::Leader)?;
         self.transport.hear(node, copy, None).ok();
         self.transport.time(node, sent_at);
-        Ok(Greeting {
-            copy,
-            index,
-            is_leading,
-        })
+        Ok(Greeting { copy, index, role })
     }
 }

@@ -76,7 +76,7 @@ impl Scan {
         })
     }
 
-    /// The rows that follow `after`, without a check of their values. The inner error ends the scan.
+    /// The rows that follow `after`, with unchecked values. The inner error ends the scan.
     pub(crate) fn page(
         &self,
         after: &[u8],

@@ -40,7 +40,7 @@ fn requests_keep_their_golden_bytes() {
         .value::<Request>("Request", &(store, Ask::Hello))
         .variants(&[
             Ask::Raft(
-                Header(1, 2, STAMP, Some(Stamp(3, 4))),
+                Header(1, 2, STAMP, Some(Stamp(3, 4)), 5),
                 RaftAsk::Append(vote(), None, vec![], None),
             ),
             Ask::Hello,
@@ -219,7 +219,7 @@ fn answers() -> [Answer; 14] {
             voters: vec![(1, NODE)],
             leads: true,
         }),
-        Answer::Hello(1, 2, 3, true),
+        Answer::Hello(1, 2, 3, CopyRole::Leader),
         Answer::Index(1),
         Answer::Written(1, vec![WriteOutcome::Expired]),
         Answer::Values(values),

@@ -131,7 +131,10 @@ impl Door {
                     .await?;
             } else if let DoorLink::EtcdHttp(sender) = &mut self.link {
                 let value = BASE64.encode(VALUE);
-                let put = |key: String| json!({"requestPut": {"key": BASE64.encode(key.as_bytes()), "value": value}});
+                let put = |key: String| {
+                    let key = BASE64.encode(key.as_bytes());
+                    json!({"requestPut": {"key": key, "value": value}})
+                };
                 let body = json!({"success": keys.map(put).collect::<Vec<_>>()});
                 let request = Request::post("/v3/kv/txn").header("host", "127.0.0.1");
                 send_http1(sender, request.body(Full::from(body.to_string()))?).await?;
