@@ -139,6 +139,13 @@ impl NodeService {
         self.0.attachments.any_active(conns)
     }
 
+    /// Writes the stores' journals into their files, before the node ends.
+    pub async fn settle_stores(&self) {
+        if let Some(node) = &self.0.ctx.stores {
+            node.stores.settle().await;
+        }
+    }
+
     /// The tunnels that all entry points of the node share.
     pub fn tunnels(&self) -> Tunnels {
         self.0.ctx.tunnels.clone()

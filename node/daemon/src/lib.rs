@@ -134,6 +134,7 @@ pub async fn run(
         files.uplink.save(&handle).await;
         entrance.close().await;
         tokio::join!(specs.flush(&handle), files.close(), limiter.close());
+        service.settle_stores().await;
     };
     until_second_signal(drained, &mut signals).await;
     service.tunnels().close().await;

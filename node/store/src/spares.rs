@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use crate::{
     app::StoreId,
     environment::{Environment, blocking, lock},
-    storage::{Disk, ReadView, is_damage},
+    storage::{Disk, Purpose, ReadView, is_damage},
     wire::unavailable,
 };
 
@@ -109,8 +109,9 @@ async fn open(env: Arc<dyn Environment>, search: SpareSearch) -> Result<Arc<Disk
 
         let mut failure = io::Error::other("it has no file with data");
         for ((id, file), (_, again)) in spares().into_iter().zip(spares()) {
-            let disk = match Disk::open(Arc::clone(&owner), file) {
-                Err(error) if is_damage(&error) => Disk::salvage(Arc::clone(&owner), again),
+            let open = |file, purpose| Disk::open_as(0, Some(Arc::clone(&owner)), file, purpose);
+            let disk = match open(file, Purpose::Export) {
+                Err(error) if is_damage(&error) => open(again, Purpose::Salvage),
                 disk => disk,
             };
             match disk.and_then(|disk| Ok((was_deployed(&ReadView::open(&disk)?), disk))) {

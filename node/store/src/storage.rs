@@ -93,6 +93,16 @@ struct Identity {
     doubt: Option<Doubt>,
 }
 
+/// Why a file is opened.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Serve,
+    /// The file stays as it is.
+    Export,
+    /// The same without verifying it, for what is left of a damaged one.
+    Salvage,
+}
+
 /// How a change becomes durable.
 enum Commit {
     /// By a checkpoint, before the call returns.
@@ -104,24 +114,25 @@ enum Commit {
 impl Disk {
     /// Verifies all of `file`, or begins an empty one. Blocks. Errors: see [`is_damage`].
     pub(crate) fn open(env: Arc<dyn Environment>, file: StoreFile) -> io::Result<Arc<Self>> {
-        Self::open_as(env.random(), Some(env), file, true)
+        Self::open_as(env.random(), Some(env), file, Purpose::Serve)
     }
 
-    /// Opens a damaged file, for an export of what is left. Blocks.
-    pub(crate) fn salvage(env: Arc<dyn Environment>, file: StoreFile) -> io::Result<Arc<Self>> {
-        Self::open_as(env.random(), Some(env), file, false)
-    }
-
-    fn open_as(
+    pub(crate) fn open_as(
         new_id: CopyId,
         env: Option<Arc<dyn Environment>>,
         file: StoreFile,
-        is_verified: bool,
+        purpose: Purpose,
     ) -> io::Result<Arc<Self>> {
+        let backend = |file| match purpose {
+            Purpose::Serve => Ok(backend::Boxed::new(file)),
+            Purpose::Export | Purpose::Salvage => {
+                backend::Boxed::unchanging(file).map_err(io_error)
+            }
+        };
         let database = Database::builder()
             .set_cache_size(CACHE_BYTES)
-            .set_check_integrity_on_open(is_verified)
-            .create_with_backend(backend::Boxed(file.backend))
+            .set_check_integrity_on_open(purpose != Purpose::Salvage)
+            .create_with_backend(backend(file.backend)?)
             .map_err(io_error)?;
 
         let reading = database.begin_read().map_err(io_error)?;
@@ -144,7 +155,13 @@ impl Disk {
         });
         let is_copied = !file.is_moved && file.birth.is_some() && identity.birth != file.birth;
         let doubt = identity.doubt.or(is_copied.then_some(Doubt::Restored));
-        let (journal, records) = Journal::open(file.journal, identity.id, identity.syncs)?;
+        let is_old = identity.format < FORMAT;
+        let journal = Box::new(backend(file.journal)?);
+        let (journal, records) =
+            Journal::open(journal, identity.id, identity.syncs, is_new || is_old)?;
+        if journal.is_damaged && purpose != Purpose::Salvage {
+            return Err(damaged("its journal lacks writes"));
+        }
         let disk = Self {
             env,
             database: RwLock::new(Some(database)),
@@ -156,9 +173,8 @@ impl Disk {
             failure: Mutex::default(),
         };
 
-        // This writes nothing yet, so that a full disk still allows an export.
         disk.change(|writing| {
-            if identity.format < FORMAT {
+            if is_old {
                 machine::add_digest(writing)?;
             }
             if doubt.is_some() {
@@ -166,7 +182,7 @@ impl Disk {
             }
             machine::replay(writing, records)
         })?;
-        disk.journal.lock().is_due = identity.format < FORMAT || is_copied;
+        disk.journal.lock().is_due = is_old || is_copied;
         if is_new || file.is_moved {
             disk.transact(Commit::Synced, |_| Ok(()))?;
         }
@@ -206,6 +222,17 @@ impl Disk {
 
     pub(crate) fn failure(&self) -> Option<io::Error> {
         lock(&self.failure).as_ref().map(duplicate)
+    }
+
+    /// Whether a salvaged file lacks its latest writes.
+    pub(crate) const fn is_partial(&self) -> bool {
+        self.journal.is_damaged
+    }
+
+    /// Empties the journal. Damage then costs single values, instead of all later writes.
+    pub(crate) async fn settle(self: &Arc<Self>) -> io::Result<()> {
+        self.run(|disk| disk.transact(Commit::Synced, |_| Ok(())))
+            .await
     }
 
     /// Stops the copy.

@@ -153,6 +153,18 @@ impl Stores {
             .is_ok_and(|state| state.borrow().is_whole())
     }
 
+    /// Should be called before the node ends.
+    pub async fn settle(&self) {
+        for host in self
+            .running()
+            .into_iter()
+            .flat_map(|store| self.host(store))
+        {
+            // The journal has everything.
+            host.disk().settle().await.ok();
+        }
+    }
+
     /// Tells that `peer` has no connection any more, so that no copy waits for it as a leader.
     pub fn on_closed(&self, peer: NodeId) {
         for host in self

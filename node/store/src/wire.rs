@@ -193,6 +193,7 @@ pub(crate) struct RangePage {
     pub(crate) generation: u64,
     pub(crate) rev: u64,
     pub(crate) bytes_max: u64,
+    pub(crate) is_partial: bool,
     pub(crate) rows: Vec<Row>,
     /// `None` at the last page.
     pub(crate) next: Option<RangeCursor>,

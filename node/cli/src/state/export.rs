@@ -23,6 +23,7 @@ pub(super) struct WrittenExport {
     header: ExportHeader,
     totals: ExportTotals,
     lost: u64,
+    is_partial: bool,
 }
 
 /// The checksum comes last, so the output of a failed export never verifies.
@@ -94,6 +95,7 @@ pub(super) async fn write_export(
                 header,
                 totals,
                 lost,
+                is_partial: page.partial,
             });
         }
 
@@ -107,10 +109,14 @@ pub(super) async fn write_export(
 
 impl WrittenExport {
     pub(super) fn require_whole(&self) -> Result<(), Failure> {
-        if self.lost == 0 {
-            return Ok(());
-        }
-        let lost = count(self.lost, "damaged value");
+        let lost = match (self.lost, self.is_partial) {
+            (0, false) => return Ok(()),
+            (lost, false) => count(lost, "damaged value"),
+            (_, true) => format!(
+                "what is damaged, and the writes after revision {}",
+                self.header.rev
+            ),
+        };
         let failure = Failure::failed(format!("the export has everything but {lost}"));
         Err(failure.help("another host may have them: add --from PEER"))
     }

@@ -291,6 +291,10 @@ pub struct StatePage {
     #[serde(default, deserialize_with = "list")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<StateEntry>,
+    /// Whether damage at this host has cost writes after `rev`.
+    #[serde(default, deserialize_with = "flag")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub partial: bool,
     /// The cursor of the next page, unless this is the last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<Bytes>,

@@ -109,7 +109,7 @@ impl Caller<'_> {
 
         let mut page = export_page(&found.rows);
         (page.generation, page.rev) = (found.generation, found.rev);
-        page.bytes_max = found.bytes_max;
+        (page.bytes_max, page.partial) = (found.bytes_max, found.is_partial);
         page.next = found.next.as_ref().map(wire::encode);
         Ok(page)
     }

@@ -1,31 +1,124 @@
-//! Lets redb use a backend whose type only the environment knows.
+//! Lets redb use a backend whose type only the environment knows, and keeps an export from
+//! changing it.
 
-use std::ops::Bound;
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    ops::{Bound, Range},
+    sync::Mutex,
+};
 
 use redb::{BackendError, StorageBackend};
 
+use crate::environment::lock;
+
+const BLOCK_BYTES: u16 = 4 << 10;
+
 #[derive(Debug)]
-pub(super) struct Boxed(pub(super) Box<dyn StorageBackend>);
+pub(super) struct Boxed(Box<dyn StorageBackend>, Option<Mutex<Changes>>);
+
+/// What a file would be after its writes. Bounded by what the replay of one journal changes.
+#[derive(Debug)]
+struct Changes {
+    length: u64,
+    /// By their offsets.
+    blocks: BTreeMap<u64, Vec<u8>>,
+}
+
+impl Boxed {
+    pub(super) const fn new(file: Box<dyn StorageBackend>) -> Self {
+        Self(file, None)
+    }
+
+    /// Keeps all writes in memory, so the disk may be full, and a damaged file stays as it is.
+    pub(super) fn unchanging(file: Box<dyn StorageBackend>) -> Result<Self, BackendError> {
+        let changes = Changes {
+            length: file.len()?,
+            blocks: BTreeMap::new(),
+        };
+        Ok(Self(file, Some(changes.into())))
+    }
+
+    /// Zeros stand for what is beyond the end.
+    fn read_stored(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        let left = usize::try_from(self.0.len()?.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let (stored, beyond) = out.split_at_mut(left.min(out.len()));
+        beyond.fill(0);
+        if stored.is_empty() {
+            Ok(())
+        } else {
+            self.0.read(offset, stored)
+        }
+    }
+}
+
+/// The blocks that a range touches: the offset of each, and the common part in it and in the range.
+fn blocks_of(
+    offset: u64,
+    length: usize,
+) -> impl Iterator<Item = (u64, Range<usize>, Range<usize>)> {
+    let (end, size) = (offset + length as u64, u64::from(BLOCK_BYTES));
+    let index = |bytes| usize::try_from(bytes).expect("it is within a buffer");
+    (offset / size..end.div_ceil(size)).map(move |number| {
+        let block = number * size;
+        let (from, to) = (block.max(offset), end.min(block + size));
+        (
+            block,
+            index(from - block)..index(to - block),
+            index(from - offset)..index(to - offset),
+        )
+    })
+}
 
 impl StorageBackend for Boxed {
     fn len(&self) -> Result<u64, BackendError> {
-        self.0.len()
+        (self.1.as_ref()).map_or_else(|| self.0.len(), |changes| Ok(lock(changes).length))
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        self.0.read(offset, out)
+        let Some(changes) = self.1.as_ref().map(lock) else {
+            return self.0.read(offset, out);
+        };
+        self.read_stored(offset, out)?;
+        for (block, within, part) in blocks_of(offset, out.len()) {
+            if let Some(bytes) = changes.blocks.get(&block) {
+                out[part].copy_from_slice(&bytes[within]);
+            }
+        }
+        Ok(())
     }
 
     fn set_len(&self, len: u64) -> Result<(), BackendError> {
-        self.0.set_len(len)
+        let Some(mut changes) = self.1.as_ref().map(lock) else {
+            return self.0.set_len(len);
+        };
+        changes.length = len;
+        Ok(())
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
-        self.0.sync_data()
+        if self.1.is_some() {
+            Ok(())
+        } else {
+            self.0.sync_data()
+        }
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        self.0.write(offset, data)
+        let Some(mut changes) = self.1.as_ref().map(lock) else {
+            return self.0.write(offset, data);
+        };
+        for (block, within, part) in blocks_of(offset, data.len()) {
+            let bytes = match changes.blocks.entry(block) {
+                Entry::Occupied(bytes) => bytes.into_mut(),
+                Entry::Vacant(place) => {
+                    let mut stored = vec![0; BLOCK_BYTES.into()];
+                    self.read_stored(block, &mut stored)?;
+                    place.insert(stored)
+                }
+            };
+            bytes[within].copy_from_slice(&data[part]);
+        }
+        Ok(())
     }
 
     fn close(&self) -> Result<(), BackendError> {

@@ -1,8 +1,11 @@
 //! The appended file that makes entries durable between two checkpoints of the database.
 //!
-//! A record has a length of four bytes, its CBOR, and a checksum. Each checksum covers the one
+//! A record has a mark, a length of four bytes, its CBOR, and a checksum. Each checksum covers the one
 //! before it, and the first covers the checkpoint. So the file is reused without being emptied, and
 //! the first record that fails is its end.
+//!
+//! That record may be torn by a crash, or damaged. A *mark* tells how many records were durable when
+//! it was written, so any later one can show that the failed record had been whole.
 
 use std::{
     io,
@@ -25,12 +28,15 @@ use crate::{
 /// Limits between two checkpoints. Each entry may copy a page of the database until then.
 const BYTES_MAX: usize = 4 << 20;
 const ENTRIES_MAX: usize = 4_096;
-/// The file grows in these steps, since a sync of a new length takes longer.
+/// The file grows in these steps, since a sync of a new length takes longer. It is one byte
+/// longer, so that a cut shows.
 const GROWTH_BYTES: usize = 64 << 10;
 
 const LENGTH_BYTES: usize = size_of::<u32>();
 
 type Checksum = [u8; 8];
+/// The checksum of the checkpoint, the number of the last durable record, and their checksum.
+type Mark = [Checksum; 3];
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum JournalRecord {
@@ -49,11 +55,14 @@ pub(super) struct Journal {
     synced: AtomicU64,
     /// Those who wait here share the next sync.
     syncing: Mutex<()>,
+    /// Whether it had lost durable records when it was opened.
+    pub(super) is_damaged: bool,
 }
 
 /// The place of the next record. Its lock orders all changes of a copy.
 #[derive(Default)]
 pub(super) struct JournalEnd {
+    checkpoint: Checksum,
     offset: usize,
     checksum: Checksum,
     entries: usize,
@@ -63,12 +72,18 @@ pub(super) struct JournalEnd {
 }
 
 impl Journal {
-    /// Returns the records that follow the checkpoint `number` of `copy`.
+    /// Returns the records that follow the checkpoint `number` of `copy`. `is_new`: the file has had
+    /// no checkpoint yet.
     pub(super) fn open(
         file: Box<dyn StorageBackend>,
         copy: CopyId,
         number: u64,
+        is_new: bool,
     ) -> io::Result<(Self, Vec<JournalRecord>)> {
+        if is_new {
+            file.set_len(GROWTH_BYTES as u64 + 1).map_err(io_error)?;
+            file.sync_data().map_err(io_error)?;
+        }
         let length = usize::try_from(file.len().map_err(io_error)?).unwrap_or(usize::MAX);
         let mut bytes = vec![0; length.min(BYTES_MAX)];
         file.read(0, &mut bytes).map_err(io_error)?;
@@ -81,10 +96,12 @@ impl Journal {
             records.push(record);
         }
 
+        let written = number.saturating_add(records.len() as u64);
         let journal = Self {
+            is_damaged: length % GROWTH_BYTES != 1 || end.last_durable(&bytes) > written,
             file,
             end: Mutex::new(end),
-            written: number.saturating_add(records.len() as u64).into(),
+            written: written.into(),
             synced: number.into(),
             syncing: Mutex::default(),
         };
@@ -100,19 +117,26 @@ impl Journal {
     /// Writes `record`, without a sync. Returns `false` if a checkpoint must take its place.
     pub(super) fn append(&self, end: &mut JournalEnd, record: &JournalRecord) -> io::Result<bool> {
         let payload = codec::encode(record);
-        let next = end.offset + LENGTH_BYTES + payload.len() + size_of::<Checksum>();
+        let next = end.offset + record_bytes(payload.len());
         if end.is_due || next > BYTES_MAX || end.entries >= ENTRIES_MAX {
             return Ok(false);
         }
 
         if next > end.file_bytes {
-            let grown = next.next_multiple_of(GROWTH_BYTES);
+            let grown = next.next_multiple_of(GROWTH_BYTES) + 1;
             self.file.set_len(grown as u64).map_err(io_error)?;
             end.file_bytes = grown;
         }
         let length = u32::try_from(payload.len()).map_err(io::Error::other)?;
         let checksum = checksum_of(end.checksum, &payload);
-        let bytes = [&length.to_be_bytes()[..], &payload, &checksum].concat();
+        let mark = end.mark(self.synced().to_be_bytes());
+        let bytes = [
+            mark.as_flattened(),
+            &length.to_be_bytes(),
+            &payload,
+            &checksum,
+        ]
+        .concat();
         (self.file.write(end.offset as u64, &bytes)).map_err(io_error)?;
 
         end.advance(record, payload.len(), checksum);
@@ -154,15 +178,35 @@ impl Journal {
 
 impl JournalEnd {
     fn after(copy: CopyId, number: u64, file_bytes: usize) -> Self {
+        let checkpoint = checksum_of(copy.to_be_bytes(), &number.to_be_bytes());
         Self {
-            checksum: checksum_of(copy.to_be_bytes(), &number.to_be_bytes()),
+            checkpoint,
+            checksum: checkpoint,
             file_bytes,
             ..Self::default()
         }
     }
 
+    fn mark(&self, synced: Checksum) -> Mark {
+        [
+            self.checkpoint,
+            synced,
+            checksum_of(self.checkpoint, &synced),
+        ]
+    }
+
+    /// The highest number in the marks after this place of `file`.
+    fn last_durable(&self, file: &[u8]) -> u64 {
+        let places = file[self.offset..].windows(size_of::<Mark>());
+        let numbers = places.filter_map(|place| {
+            let synced = *place.strip_prefix(&self.checkpoint)?.first_chunk()?;
+            (place == self.mark(synced).as_flattened()).then(|| u64::from_be_bytes(synced))
+        });
+        numbers.max().unwrap_or(0)
+    }
+
     const fn advance(&mut self, record: &JournalRecord, payload_bytes: usize, checksum: Checksum) {
-        self.offset += LENGTH_BYTES + payload_bytes + size_of::<Checksum>();
+        self.offset += record_bytes(payload_bytes);
         self.checksum = checksum;
         if let JournalRecord::Entries(entries) = record {
             self.entries += entries.len();
@@ -170,9 +214,15 @@ impl JournalEnd {
     }
 }
 
+const fn record_bytes(payload_bytes: usize) -> usize {
+    size_of::<Mark>() + LENGTH_BYTES + payload_bytes + size_of::<Checksum>()
+}
+
 /// The payload and the checksum of the first record in `bytes`, if it follows `previous`.
 fn split_record(bytes: &[u8], previous: Checksum) -> Option<(&[u8], Checksum)> {
-    let (length, rest) = bytes.split_first_chunk::<LENGTH_BYTES>()?;
+    let (length, rest) = bytes
+        .get(size_of::<Mark>()..)?
+        .split_first_chunk::<LENGTH_BYTES>()?;
     let (payload, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
     let checksum = checksum_of(previous, payload);
     rest.starts_with(&checksum).then_some((payload, checksum))

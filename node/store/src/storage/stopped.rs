@@ -9,8 +9,8 @@ use opus_core::NodeId;
 use opus_ipc::message::state::{StateEntry, StatePage};
 
 use super::{
-    Commit, Disk, LOCAL, PAGE_ROWS_MAX, ROWS, Scan, Summary, damaged, export_page, io_error,
-    log::PURGED_ROW, machine::digest_of, put, view::pack,
+    Commit, Disk, LOCAL, PAGE_ROWS_MAX, Purpose, ROWS, Scan, Summary, damaged, export_page,
+    io_error, log::PURGED_ROW, machine::digest_of, put, view::pack,
 };
 use crate::{
     command::Settings,
@@ -41,7 +41,7 @@ impl StoppedExport {
             birth: None,
             ..file
         };
-        let disk = Disk::open_as(0, None, file, true)?;
+        let disk = Disk::open_as(0, None, file, Purpose::Export)?;
         Scan::open(&disk, RowRange::entries()).map(Self)
     }
 
@@ -86,7 +86,7 @@ impl RestoredCopy {
             rev.saturating_add(REVISIONS_SKIPPED + REVISIONS_PER_S * u64::from(age_s));
         summary.totals.configure(Settings::new(table, 1));
 
-        let disk = Disk::open_as(id, None, file, true)?;
+        let disk = Disk::open_as(id, None, file, Purpose::Serve)?;
         Ok(Self { disk, summary })
     }
 

@@ -303,8 +303,39 @@ async fn files_of_a_crash_have_all_writes_before_a_torn_record() {
 
         let at = journal.windows(7).position(|bytes| bytes == b"value 4");
         if let Some(at) = at {
-            journal[at] ^= 1;
+            journal[at..].fill(0);
         }
+    }
+}
+
+#[tokio::test]
+async fn journal_that_has_lost_durable_records_counts_as_damaged() {
+    let dir = tempfile::tempdir().unwrap();
+    let (live, crashed) = (dir.path().join("live"), dir.path().join("crashed"));
+    let (disk, mut machine) = configured(&live).await;
+    for index in 2..=4 {
+        let value = format!("value {index}").into_bytes();
+        apply(&mut machine, index, set(index, index, Some(value)))
+            .await
+            .unwrap();
+        disk.flush().await.unwrap();
+    }
+
+    let whole = std::fs::read(live.with_extension("journal")).unwrap();
+    let mut changed = whole.clone();
+    changed[whole
+        .windows(7)
+        .position(|bytes| bytes == b"value 3")
+        .unwrap()] ^= 1;
+    for journal in [&changed, &whole[..whole.len() / 2], &[]] {
+        std::fs::copy(&live, &crashed).unwrap();
+        std::fs::write(crashed.with_extension("journal"), journal).unwrap();
+        assert!(is_damage(&open(&crashed).await.unwrap_err()));
+
+        let before = std::fs::read(&crashed).unwrap();
+        let salvaged = Disk::open_as(0, None, files_at(&crashed), Purpose::Salvage);
+        assert!(salvaged.unwrap().is_partial());
+        assert!(std::fs::read(&crashed).unwrap() == before);
     }
 }
 

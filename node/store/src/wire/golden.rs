@@ -196,6 +196,7 @@ fn answers() -> [Answer; 14] {
         generation: 1,
         rev: 2,
         bytes_max: 3,
+        is_partial: true,
         rows: vec![("row".into(), "value".into())],
         next: Some(CURSOR),
     };

@@ -183,9 +183,6 @@ async fn export_rescues_all_but_a_damaged_value() {
     let hosts = host_flags(&[&node]).await;
     own(&bench, "state set api good intact").await;
     own(&bench, "state set api bad swordfish").await;
-    // A start writes the journal's entries into the database.
-    node.stop().await;
-    node.start().await;
     own(&bench, "state set api later intact").await;
     node.stop().await;
 

@@ -12,6 +12,7 @@ use crate::service::checks::{bad, good};
 const NAME: &str = "stores";
 /// A host's survey takes up to two seconds if its leader is silent.
 const PATIENCE: Duration = Duration::from_millis(2_500);
+const PROBLEMS_SHOWN_MAX: usize = 3;
 /// A store counts as nearly full from this part of its quota.
 const FULL_PERCENT: u64 = 90;
 
@@ -53,10 +54,15 @@ pub(super) async fn check(node: &NodeStores) -> Option<Check> {
     };
     let problems = join_all(apps.iter().map(examine)).await;
 
-    Some(match problems.into_iter().flatten().min() {
-        Some(problem) => bad(NAME, problem.cause, problem.fix),
-        None => good(NAME),
-    })
+    let mut problems: Vec<_> = problems.into_iter().flatten().collect();
+    problems.sort();
+    let causes: Vec<&str> = problems.iter().map(|problem| &problem.cause[..]).collect();
+    let causes = causes[..causes.len().min(PROBLEMS_SHOWN_MAX)].join("; ");
+    Some(
+        problems
+            .first()
+            .map_or_else(|| good(NAME), |worst| bad(NAME, causes, worst.fix.clone())),
+    )
 }
 
 fn problem(app: &str, view: &StateView) -> Option<Problem> {

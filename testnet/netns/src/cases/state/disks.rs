@@ -114,6 +114,12 @@ pub(crate) async fn full_disk(bed: &mut Bed, _: Duration) -> anyhow::Result<Dura
     );
     await_problem("p1", &[single.name, "space"], PATIENCE).await?;
 
+    bed.opus(
+        "p1",
+        &format!("state export {} --out saved --socket socket", single.name),
+    )
+    .await?;
+
     // The other two hosts are a majority.
     write_patiently("p2", shared.name, FURTHER).await?;
     await_problem("p1", &[shared.name, "space"], PATIENCE).await?;
