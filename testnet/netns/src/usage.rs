@@ -98,10 +98,18 @@ pub(crate) fn memory_kib(process_id: u32) -> anyhow::Result<u64> {
     Ok(words.nth(1).context("the process has no memory")?.parse()?)
 }
 
-/// The time on the processor of all children that a process has waited for.
-pub(crate) fn children_time(process_id: u32) -> anyhow::Result<Duration> {
-    let stat = fs::read_to_string(format!("/proc/{process_id}/stat"))?;
-    time_in(&stat, CHILDREN_TIME).context("unknown format of /proc/ID/stat")
+/// The CPU time of all processes of the case so far, including orphans that nobody has collected.
+pub(crate) fn total_time() -> anyhow::Result<Duration> {
+    let mut total = Duration::ZERO;
+    for entry in fs::read_dir("/proc")?.flatten() {
+        let is_process = entry.file_name().to_string_lossy().parse::<u32>().is_ok();
+        if is_process && let Ok(stat) = fs::read_to_string(entry.path().join("stat")) {
+            let times = time_in(&stat, OWN_TIME).zip(time_in(&stat, CHILDREN_TIME));
+            let (own, children) = times.context("unknown format of /proc/ID/stat")?;
+            total += own + children;
+        }
+    }
+    Ok(total)
 }
 
 /// User and system time from this `field` on. The second field, a name, may have spaces.

@@ -22,7 +22,7 @@ use crate::{
     cases::{MB, ssh},
     sandbox,
     traffic::SERVER_PORT,
-    usage::{children_time, memory_kib},
+    usage::{memory_kib, total_time},
 };
 
 /// The hosts in one network, and those with a round trip of 100 ms.
@@ -42,10 +42,10 @@ struct SpeedBed<'a> {
 
 pub(in crate::cases) async fn compare(bed: &mut Bed, _: Duration) -> anyhow::Result<Duration> {
     let mut speed = SpeedBed::start(bed).await?;
-    let sshd = ssh::start_sshd(speed.bed, NEAR[1])?;
+    ssh::start_sshd(speed.bed, NEAR[1])?;
     ssh::start_sshd(speed.bed, FAR[1])?;
 
-    speed.processor(sshd).await?;
+    speed.processor().await?;
     speed.update().await?;
     speed.small_files().await?;
     speed.lossy().await?;
@@ -95,25 +95,20 @@ impl<'a> SpeedBed<'a> {
         })
     }
 
-    async fn processor(&mut self, sshd: u32) -> anyhow::Result<()> {
+    async fn processor(&mut self) -> anyhow::Result<()> {
         write_noise(&self.empty(NEAR[0])?.join("work"), 500 * MB)?;
         let (mut ours, mut theirs) = (Vec::new(), Vec::new());
         for _ in 0..REPEATS {
-            let nodes = |bed: &Bed| {
-                anyhow::Ok(bed.usage(NEAR[0])?.processor + bed.usage(NEAR[1])?.processor)
-            };
             self.empty(NEAR[1])?;
-            let before = nodes(self.bed)? + children_time(1)?;
+            let before = total_time()?;
             self.send(NEAR, "").await?;
-            ours.push((nodes(self.bed)? + children_time(1)?).abs_diff(before));
+            ours.push(total_time()?.abs_diff(before));
             self.ensure_arrived(NEAR)?;
 
             self.empty(NEAR[1])?;
-            let before = children_time(sshd)? + children_time(1)?;
+            let before = total_time()?;
             self.copy(NEAR, "scp").await?;
-            // sshd collects its child a moment later.
-            sleep(Duration::from_millis(500)).await;
-            theirs.push((children_time(sshd)? + children_time(1)?).abs_diff(before));
+            theirs.push(total_time()?.abs_diff(before));
         }
         self.require_ratio("CPU time for 500 MB, against scp", ours, theirs, 1.5);
         Ok(())
