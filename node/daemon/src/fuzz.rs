@@ -48,7 +48,7 @@ fn site_headers(bytes: &[u8]) -> bool {
         .flatten()
     {
         assert!(HeaderName::try_from(change.name).is_ok_and(|name| name != "content-length"));
-        assert!(HeaderValue::try_from(change.value.unwrap_or_default()).is_ok());
+        assert!(HeaderValue::try_from(change.value.unwrap_or_default().as_bytes()).is_ok());
     }
     true
 }
@@ -63,7 +63,7 @@ fn site_redirects(bytes: &[u8]) -> bool {
         .filter_map(|url| rules.apply(url, Some("q"), false))
     {
         assert!(!found.target.starts_with("//") && !found.target.contains('\\'));
-        assert!(HeaderValue::try_from(found.target).is_ok());
+        assert!(HeaderValue::try_from(found.target.as_bytes()).is_ok());
     }
     true
 }

@@ -42,10 +42,12 @@ pub(super) struct Login {
 
 impl LoginTable {
     pub(super) fn new(door: LoginDoor, url: &GateUrl) -> Self {
-        let names = door
-            .visitors()
-            .into_iter()
-            .filter_map(|(_, link)| Some((link.cookie?, HeaderValue::try_from(link.name).ok()?)));
+        let names = door.visitors().into_iter().filter_map(|(_, link)| {
+            Some((
+                link.cookie?,
+                HeaderValue::try_from(link.name.into_bytes()).ok()?,
+            ))
+        });
         let prefix = if url.scheme == GateScheme::Https {
             headers::SECURE_PREFIX
         } else {

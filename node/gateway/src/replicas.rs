@@ -326,5 +326,5 @@ impl RequestSender {
 
 /// The header value for a peer id, an address or a URL.
 pub(super) fn header_of(value: impl std::fmt::Display) -> HeaderValue {
-    HeaderValue::try_from(format!("{value}")).unwrap_or(HeaderValue::from_static(""))
+    HeaderValue::try_from(format!("{value}").into_bytes()).unwrap_or(HeaderValue::from_static(""))
 }

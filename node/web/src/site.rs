@@ -117,7 +117,7 @@ pub async fn respond(
         }
         PathOutcome::Redirect(status, location) => Response::builder()
             .status(status)
-            .header(header::LOCATION, location)
+            .header(header::LOCATION, location.as_bytes())
             .body(Body::default())
             .map_err(io::Error::other)?,
         PathOutcome::Failure(status) => failure(status),
@@ -255,7 +255,8 @@ fn apply_changes(response: &mut Response<Body>, changes: Vec<HeaderChange>) -> i
                 .map(|value| format!("{}, {value}", String::from_utf8_lossy(earlier.as_bytes())));
         }
         if let Some(value) = value {
-            ruled.append(name, value.try_into().map_err(io::Error::other)?);
+            // As text, only ASCII would pass.
+            ruled.append(name, value.as_bytes().try_into().map_err(io::Error::other)?);
         }
     }
 

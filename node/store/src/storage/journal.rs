@@ -1,11 +1,11 @@
 //! The appended file that makes entries durable between two checkpoints of the database.
 //!
-//! A record has a mark, a length of four bytes, its CBOR, and a checksum. Each checksum covers the one
-//! before it, and the first covers the checkpoint. So the file is reused without being emptied, and
-//! the first record that fails is its end.
+//! A record has a mark, a length of four bytes, its CBOR, and a checksum. Each checksum covers the
+//! one before it, and the first covers the checkpoint. So the file is reused without being emptied,
+//! and the first record that fails is its end.
 //!
-//! That record may be torn by a crash, or damaged. A *mark* tells how many records were durable when
-//! it was written, so any later one can show that the failed record had been whole.
+//! That record may be torn by a crash, or damaged. A *mark* tells how many records were durable
+//! when it was written, so any later one can show that the failed record had been whole.
 
 use std::{
     io,
@@ -72,8 +72,8 @@ pub(super) struct JournalEnd {
 }
 
 impl Journal {
-    /// Returns the records that follow the checkpoint `number` of `copy`. `is_new`: the file has had
-    /// no checkpoint yet.
+    /// Returns the records that follow the checkpoint `number` of `copy`. `is_new`: no checkpoint
+    /// has had a journal yet.
     pub(super) fn open(
         file: Box<dyn StorageBackend>,
         copy: CopyId,

@@ -284,7 +284,7 @@ impl Loader {
                 request = request.header(RANGE, format!("bytes={offset}-{last}"));
             }
             if let Some(header) = cookies().header(&url) {
-                request = request.header(COOKIE, header);
+                request = request.header(COOKIE, header.as_bytes());
             }
             let response = request
                 .send()

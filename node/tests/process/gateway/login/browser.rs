@@ -65,8 +65,10 @@ async fn chromium_logs_in_once_for_two_gateways() {
         .eval("document.querySelector('button').click()")
         .await;
     browser
-        .until("document.body?.innerText.includes('opus-visitor: Zoë')")
+        .until("document.readyState == 'complete' && !document.querySelector('button')")
         .await;
+    let page = browser.eval("document.body.innerText").await.to_string();
+    assert_has(&page, "opus-visitor: Zoë");
     assert_has(&text(&mut browser, &link).await, "has been used");
 
     for url in [&second, &first] {

@@ -109,7 +109,7 @@ impl Gateway {
         let words: Vec<_> = lines.next().unwrap().split(' ').collect();
         let mut request = Request::builder().method(words[0]);
         for (name, value) in lines.map(|line| line.split_once(": ").unwrap()) {
-            request = request.header(name, value);
+            request = request.header(name, value.as_bytes());
         }
 
         let socket = TcpStream::connect(("127.0.0.1", self.port)).await.unwrap();
