@@ -66,11 +66,13 @@ fn assert_reported_gap(frames: &[Frame], first: u64) {
 async fn ended_source_reaches_waiting_sink_and_keeps_last_frames() {
     let network = feed(3, "").await;
     let waiting = network.attach(1, As::Sink).await;
+    // If the sink joins in time, the flush waits for it.
+    let mut frames = waiting.frames().await;
     let source = network.attach(0, As::Source).await;
     send_all(&source, 0..5, 8).await;
     source.flush().await;
     source.detach().await;
-    assert_gapless(&waiting.frames().await.take(5).await, 0..5);
+    assert_gapless(&frames.take(5).await, 0..5);
 
     let mut params = network.params(As::Sink);
     params.last = Some(2);

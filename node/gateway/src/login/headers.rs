@@ -148,7 +148,7 @@ mod tests {
             .map(|(name, value)| {
                 (
                     name.parse::<HeaderName>().unwrap(),
-                    value.try_into().unwrap(),
+                    value.as_bytes().try_into().unwrap(),
                 )
             })
             .collect()
