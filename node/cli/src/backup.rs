@@ -53,6 +53,10 @@ pub(super) fn backup(
     let mut to = SecretOutput::open(&args.file, SecretKind::Backup)?;
     let is_stdout = to.is_stdout();
     let (exports, failures) = export_copies(global, &mut header);
+    if !failures.is_empty() {
+        let lack = format!("cannot save a store: {}", failures.join("; "));
+        to.keep_earlier(&args.file, &lack)?;
+    }
     let summary = pack(&header, &exports, &mut to, &args.file).map_err(Failure::of_backup)?;
     to.finish().map_err(Failure::cannot("write", &args.file))?;
 

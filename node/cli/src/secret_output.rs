@@ -47,6 +47,15 @@ impl SecretOutput {
         matches!(self, Self::Stdout(_))
     }
 
+    /// Errors: an incomplete output would replace the file at `path`, which may be complete.
+    pub(super) fn keep_earlier(&self, path: &Path, lack: &str) -> Result<(), Failure> {
+        if matches!(self, Self::File(_)) && path.exists() {
+            let message = format!("{lack}; the earlier {} stays", path.display());
+            return Err(Failure::failed(message).help("name a new file to save the rest"));
+        }
+        Ok(())
+    }
+
     /// Returns once a file is on disk. Some file systems report a full disk only here.
     pub(super) fn finish(self) -> io::Result<()> {
         match self {

@@ -51,6 +51,9 @@ pub(super) async fn export(global: &Global, args: &ExportArgs) -> Result<Exit, F
         fetch(&store, &mut params).await
     };
     let written = write_export(&mut to, store.app.clone(), next).await?;
+    if let Err(failure) = written.require_whole() {
+        to.keep_earlier(&args.out, &failure.message)?;
+    }
     to.finish()?;
 
     let WrittenExport { header, totals, .. } = &written;
@@ -113,7 +116,7 @@ impl WrittenExport {
             (0, false) => return Ok(()),
             (lost, false) => count(lost, "damaged value"),
             (_, true) => format!(
-                "what is damaged, and the writes after revision {}",
+                "any damaged values, and the writes after revision {}",
                 self.header.rev
             ),
         };
