@@ -114,7 +114,9 @@ async fn open(env: Arc<dyn Environment>, search: SpareSearch) -> Result<Arc<Disk
                 Err(error) if is_damage(&error) => open(again, Purpose::Salvage),
                 disk => disk,
             };
-            match disk.and_then(|disk| Ok((was_deployed(&ReadView::open(&disk)?), disk))) {
+            let has_data =
+                |disk: &_| ReadView::open(disk).map(|view| was_deployed(&view, id == store));
+            match disk.and_then(|disk| Ok((has_data(&disk)?, disk))) {
                 Ok((true, disk)) => return Ok(disk),
                 Ok(_) => {}
                 Err(error) if is_locked(&error) && running.contains(&id) => {}
@@ -141,7 +143,8 @@ fn is_locked(error: &io::Error) -> bool {
 }
 
 /// An interrupted restore leaves a group with a part of the keys, which no spec has named.
-fn was_deployed(view: &ReadView) -> bool {
+/// `is_named`: the spec names this group, although its log may not have the version yet.
+fn was_deployed(view: &ReadView, is_named: bool) -> bool {
     let settings = view.summary.totals.settings.as_ref();
-    settings.is_some_and(|settings| settings.version > 0)
+    settings.is_some_and(|settings| is_named || settings.version > 0)
 }

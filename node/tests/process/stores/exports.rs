@@ -205,9 +205,9 @@ async fn export_rescues_all_but_a_damaged_value() {
         "lost the key \"bad\"",
     )
     .await;
-    fs::write(bench.path("earlier"), "OPUSSTATE").unwrap();
-    own_fails(&bench, "state export api --out earlier", 1, "stays").await;
-    assert_eq!(fs::read(bench.path("earlier")).unwrap(), b"OPUSSTATE");
+    let earlier = fs::read(bench.path("saved")).unwrap();
+    own_fails(&bench, "state export api --out saved", 1, "stays").await;
+    assert_eq!(fs::read(bench.path("saved")).unwrap(), earlier);
     own_fails(&bench, "backup node.bak", 1, "is written, but lacks").await;
     own_fails(&bench, "backup node.bak", 1, "stays").await;
 
