@@ -283,8 +283,9 @@ impl Environment for NodeEnvironment {
         peer: NodeId,
         lane: StoreLane,
         request: Bytes,
+        patience: Duration,
     ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
-        self.links.send(peer, lane, request)
+        self.links.send(peer, lane, request, patience)
     }
 
     fn run_blocking(&self, job: Box<dyn FnOnce() + Send>) {

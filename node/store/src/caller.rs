@@ -33,7 +33,7 @@ mod pages;
 mod queue;
 mod view;
 
-/// A call fails after this time without a majority, and a round trip between the hosts.
+/// A call fails after this time without a majority, and two round trips between the hosts.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// An older index of the log is renewed before a write, which would probably expire with it.
 const FLOOR_AGE_MAX: Duration = Duration::from_secs(30);
@@ -102,7 +102,7 @@ impl<'a> Caller<'a> {
         let round_trip = stores.host(store).map(|host| host.round_trip());
         Self {
             shared: Arc::clone(lock(&stores.callers.stores).entry(store).or_default()),
-            deadline: Instant::now() + PATIENCE + round_trip.unwrap_or_default(),
+            deadline: Instant::now() + PATIENCE + 2 * round_trip.unwrap_or_default(),
             stores,
             app,
             store,

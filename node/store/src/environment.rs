@@ -33,12 +33,13 @@ pub trait Environment: Send + Sync + 'static {
     fn random(&self) -> u64;
 
     /// Sends a request to [`crate::Stores::serve`] at `peer`. Requests on one lane keep the order
-    /// of these calls. The caller sets the timeout.
+    /// of these calls. A link that brings no reply for `patience` counts as broken.
     fn send(
         &self,
         peer: NodeId,
         lane: StoreLane,
         request: Bytes,
+        patience: Duration,
     ) -> BoxFuture<'static, Result<Bytes, LinkError>>;
 
     /// Runs `job` where it may wait for the disk.
@@ -153,14 +154,15 @@ pub(crate) async fn blocking<T: Send + 'static>(
     job: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let (sender, result) = tokio::sync::oneshot::channel();
-    env.run_blocking(Box::new(move || {
-        // redb trusts its pages, and may panic at damaged ones.
-        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(job));
-        let panicked = || io::Error::new(io::ErrorKind::InvalidData, "reading it caused a panic");
-        drop(sender.send(result.unwrap_or_else(|_| Err(panicked()))));
-    }));
-
+    env.run_blocking(Box::new(move || drop(sender.send(catching(job)))));
     result.await.map_err(io::Error::other)?
+}
+
+/// redb trusts its pages, and may panic at damaged ones.
+pub(crate) fn catching<T>(job: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(job));
+    let panicked = || io::Error::new(io::ErrorKind::InvalidData, "reading it caused a panic");
+    result.unwrap_or_else(|_| Err(panicked()))
 }
 
 /// Locks `mutex` even after a panic, which must stop only one store.

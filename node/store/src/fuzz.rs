@@ -39,7 +39,7 @@ fn take(ask: Ask) {
             }
         }
     } else if let Ask::Raft(_, RaftAsk::Page { summary, .. }) = ask {
-        drop(summary.map(|summary| summary.meta()));
+        drop(summary.meta());
     }
 }
 

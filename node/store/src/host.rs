@@ -72,7 +72,7 @@ impl RunningCopy {
         disk: &Arc<Disk>,
         app: AppWatch,
     ) -> io::Result<Self> {
-        let (log, machine) = (Log::open(disk).await?, Machine::open(disk).await?);
+        let (log, machine) = (Log::new(disk), Machine::open(disk).await?);
         let seed = env.random();
         let transport = Arc::new(Transport::new(env, store, Arc::clone(disk)));
 

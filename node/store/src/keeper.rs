@@ -174,26 +174,17 @@ impl KeeperTask {
         let disk = self.open().await?;
         self.has_shrunk = false;
 
-        let mut was_receiving = false;
-        let result = Box::pin(self.run_on(&disk, &mut was_receiving)).await;
+        let result = Box::pin(self.run_on(&disk)).await;
         let result = result.map_err(|error| disk.failure().unwrap_or(error));
 
-        // A snapshot that has no room beside the earlier rows takes their place. It is later.
-        let is_full = |error: &io::Error| error.kind() == io::ErrorKind::QuotaExceeded;
-        let is_replaced = was_receiving && result.as_ref().is_err_and(is_full);
-        let (env, store) = (Arc::clone(&self.env), self.store);
         let closed = blocking(&*self.env, move || {
             disk.close();
-            if is_replaced {
-                env.delete_file(store)
-            } else {
-                Ok(())
-            }
+            Ok(())
         });
         result.and(closed.await)
     }
 
-    /// A file keeps the size that it had with the rows of a snapshot beside its own.
+    /// A file keeps the size that it had under a higher quota.
     async fn shrink(&self) -> io::Result<()> {
         let (env, store) = (Arc::clone(&self.env), self.store);
         let shrunk = blocking(&*self.env, move || {
@@ -231,7 +222,7 @@ impl KeeperTask {
         opened.await
     }
 
-    async fn run_on(&self, disk: &Arc<Disk>, was_receiving: &mut bool) -> io::Result<()> {
+    async fn run_on(&self, disk: &Arc<Disk>) -> io::Result<()> {
         let panicked = |_| io::Error::other("it has caused a panic");
         let host = RunningCopy::start(Arc::clone(&self.env), self.store, disk, self.app.clone());
         let host = AssertUnwindSafe(host).catch_unwind().await;
@@ -248,7 +239,6 @@ impl KeeperTask {
             }
         };
 
-        *was_receiving = host.is_receiving();
         self.state.send_modify(|state| state.host = None);
         host.stop().await;
         result

@@ -43,9 +43,10 @@ pub(crate) struct RowRange {
 }
 
 impl RowRange {
-    pub(crate) fn all() -> Self {
+    /// All but the summary, which is current only in memory.
+    pub(crate) fn replicated() -> Self {
         Self {
-            first: Bound::Unbounded,
+            first: Bound::Included(Bytes::from_static(&[OUTCOME_ROW])),
             end: Bytes::from_static(&[u8::MAX]),
             has_values: true,
         }
@@ -55,21 +56,23 @@ impl RowRange {
     pub(crate) fn entries() -> Self {
         Self {
             first: Bound::Included(Bytes::from_static(&[SECRET_ROW])),
-            ..Self::all()
+            ..Self::replicated()
         }
     }
 
     /// The keys that begin with `prefix`, and follow `after`.
     pub(crate) fn of(prefix: &EntryKey, after: Option<&EntryKey>) -> Self {
-        let row = prefix.row();
-        // No text has this byte.
-        let end = [&row[..], &[u8::MAX]].concat().into();
-        let range = Self {
-            first: Bound::Included(row.into()),
-            end,
+        Self::under(&prefix.row()).after(&after.map_or_default(EntryKey::row))
+    }
+
+    /// The rows that begin with the row of a key.
+    pub(crate) fn under(prefix: &[u8]) -> Self {
+        Self {
+            first: Bound::Included(Bytes::copy_from_slice(prefix)),
+            // No text has this byte.
+            end: [prefix, &[u8::MAX]].concat().into(),
             has_values: true,
-        };
-        range.after(&after.map_or_default(EntryKey::row))
+        }
     }
 
     /// The part that follows `row`.
@@ -92,6 +95,11 @@ impl RowRange {
             self.first.as_ref().map(|row| &row[..]),
             Bound::Excluded(&self.end),
         )
+    }
+
+    pub(crate) fn boxed(&self) -> (Bound<Box<[u8]>>, Bound<Box<[u8]>>) {
+        let (first, end) = self.bounds();
+        (first.map(Box::from), end.map(Box::from))
     }
 }
 

@@ -7,7 +7,7 @@
 //!
 //! Our own decisions are pure functions: `command` applies a write, `backlog` admits one, `members`
 //! chooses the next change of a group, `freshness` tells whether a read may be local,
-//! `compaction` which part of the log may go, and `trust` whether a restored copy may vote.
+//! `space` how the files stay within their reservation, and `trust` whether a restored copy may vote.
 //!
 //! Limitations: Raft survives crashes, but no host that lies. A minority accepts no writes, and no
 //! host is replaced without the owner.
@@ -18,7 +18,6 @@ mod app;
 mod backlog;
 mod caller;
 mod command;
-mod compaction;
 mod environment;
 mod freshness;
 pub mod fuzz;
@@ -29,6 +28,7 @@ mod members;
 mod peers;
 mod raft;
 mod ranges;
+mod space;
 mod spares;
 mod storage;
 mod stores;
@@ -40,6 +40,7 @@ pub use self::{
     app::{StoreApp, StoreId},
     caller::Caller,
     environment::{Environment, LinkError, StoreFile, StoreLane},
+    space::reservation_of,
     storage::{
         is_damage,
         stopped::{RestoredCopy, StoppedExport},

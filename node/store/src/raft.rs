@@ -28,6 +28,8 @@ const HEARTBEAT_MS: u64 = 700;
 /// openraft's lease is fixed, and must cover the longest round trips. A copy ends it earlier, after
 /// [`crate::peers::Peers::leader_silence_max`].
 const LEASE_MS: u64 = 6_300;
+/// What an entry takes besides its command.
+const ENTRY_OVERHEAD_BYTES: usize = 48;
 
 openraft::declare_raft_types!(
     pub(crate) Types:
@@ -85,7 +87,7 @@ pub(crate) fn config(may_lead: bool) -> Config {
         // A leader that can send but not receive must let the others elect a new one.
         quorum_loss_probe_interval: Some(2 * LEASE_MS),
         backoff: Some("100ms 100ms 200ms ...500ms".to_owned()),
-        // `compaction` decides.
+        // `space` decides.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX / 2,
         // A restored follower has lost entries, and `trust` keeps it from voting without them.
@@ -129,6 +131,16 @@ impl MembershipForm {
 impl EntryForm {
     pub(crate) const fn index(&self) -> u64 {
         self.0.index()
+    }
+
+    pub(crate) const fn id(&self) -> LogIdForm {
+        self.0
+    }
+
+    /// About its bytes in a file or a message.
+    pub(crate) fn size(&self) -> u32 {
+        let command = self.1.as_ref().map_or(0, Bytes::len);
+        u32::try_from(command + ENTRY_OVERHEAD_BYTES).unwrap_or(u32::MAX)
     }
 }
 

@@ -188,7 +188,7 @@ impl OpenRange {
             generation: settings.generation,
             rev: totals.rev,
             bytes_max: settings.bytes_max,
-            is_partial: self.scan.disk.is_partial(),
+            is_partial: self.scan.disk.is_partial,
             rows: found.rows,
             next,
         }))

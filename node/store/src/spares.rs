@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use crate::{
     app::StoreId,
     environment::{Environment, blocking, lock},
-    storage::{Disk, Purpose, ReadView, is_damage},
+    storage::{Disk, Purpose, Summary, is_damage},
     wire::unavailable,
 };
 
@@ -114,10 +114,8 @@ async fn open(env: Arc<dyn Environment>, search: SpareSearch) -> Result<Arc<Disk
                 Err(error) if is_damage(&error) => open(again, Purpose::Salvage),
                 disk => disk,
             };
-            let has_data =
-                |disk: &_| ReadView::open(disk).map(|view| was_deployed(&view, id == store));
-            match disk.and_then(|disk| Ok((has_data(&disk)?, disk))) {
-                Ok((true, disk)) => return Ok(disk),
+            match disk {
+                Ok(disk) if was_deployed(&disk.summary(), id == store) => return Ok(disk),
                 Ok(_) => {}
                 Err(error) if is_locked(&error) && running.contains(&id) => {}
                 Err(error) if is_damage(&error) => failure = error,
@@ -144,7 +142,7 @@ fn is_locked(error: &io::Error) -> bool {
 
 /// An interrupted restore leaves a group with a part of the keys, which no spec has named.
 /// `is_named`: the spec names this group, although its log may not have the version yet.
-fn was_deployed(view: &ReadView, is_named: bool) -> bool {
-    let settings = view.summary.totals.settings.as_ref();
+fn was_deployed(summary: &Summary, is_named: bool) -> bool {
+    let settings = summary.totals.settings.as_ref();
     settings.is_some_and(|settings| is_named || settings.version > 0)
 }

@@ -1,13 +1,15 @@
 //! The files of one copy: its log, its replicated rows, and what only this host knows.
 //!
-//! All share one redb database, whose commits stay in memory until a *checkpoint*. That writes and
-//! syncs whole pages, so it is rare: a vote, a compaction, or a full journal. In between, an entry
-//! is durable once it is appended to the journal.
+//! A change takes effect in memory, and is durable once it is appended to the *journal*. A
+//! *checkpoint* saves many of them into the database, which writes whole pages.
+//!
+//! The order of the locks is: the journal's end, `unfinished`, `rows`, a scan, `log`. Only `log` is
+//! never held during I/O, and so may be taken on the executor.
 
 use std::{
     fmt, io,
     sync::{
-        Arc, Mutex, PoisonError, RwLock,
+        Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -20,40 +22,46 @@ use redb::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use self::{
-    journal::{Journal, JournalEnd, JournalRecord},
+    checkpoint::Checkpoint,
+    journal::{Journal, JournalEnd, JournalRecord, JournalStart},
+    layers::{RecentRows, RowLayer, StoredRows},
     scan::Scans,
+    tail::{FrozenLog, LogTail},
 };
 pub(crate) use self::{
     log::Log,
     machine::{Machine, SnapshotRows, Summary},
+    opening::Purpose,
     scan::{PAGE_ROWS_MAX, Row, Scan, ScanPage},
     view::{ReadView, export_page, key_of, unpack},
 };
 use crate::{
-    environment::{Environment, StoreFile, blocking, lock},
+    environment::{Environment, blocking, catching, lock},
     raft::CopyId,
     trust::Doubt,
 };
 
+mod apply;
 mod backend;
+mod checkpoint;
 mod journal;
+mod layers;
 mod log;
 mod machine;
+mod opening;
 mod scan;
 pub(crate) mod stopped;
+mod tail;
 #[cfg(test)]
 mod tests;
 mod view;
 
 /// Format 1 has no journal, and its summary no digest.
 const FORMAT: u32 = 2;
-/// Half of it holds changed pages until a checkpoint. The system's cache holds the rest.
-const CACHE_BYTES: usize = 16 << 20;
-/// A doubted copy skips so many syncs, so that its peers take it for newer than its earlier file.
-const SYNCS_SKIPPED: u64 = 1 << 32;
 /// redb verifies pages only when it opens a file, so each row has a checksum of its own.
 const CHECKSUM_BYTES: usize = 4;
 
+type Table<'a> = redb::Table<'a, &'static [u8], &'static [u8]>;
 type Rows = TableDefinition<'static, &'static [u8], &'static [u8]>;
 
 /// See [`crate::key`].
@@ -75,7 +83,13 @@ pub(crate) struct Disk {
     id: AtomicU64,
     birth: Option<u64>,
     journal: Journal,
+    log: Mutex<LogTail>,
+    rows: RwLock<RecentRows>,
+    /// The checkpoint that has begun. Locked while it is saved.
+    unfinished: Mutex<Option<Checkpoint>>,
     scans: Scans,
+    /// Whether a salvaged file lacks its latest writes.
+    pub(crate) is_partial: bool,
     /// Each checkpoint stores it.
     doubt: Mutex<Option<Doubt>>,
     /// The first error of the file. redb accepts no commit after one.
@@ -89,130 +103,20 @@ struct Identity {
     birth: Option<u64>,
     /// The number of the last checkpoint. The journal's records count on from it.
     syncs: u64,
+    /// The side of the journal that has them.
+    #[serde(default)]
+    is_odd: bool,
     #[serde(default)]
     doubt: Option<Doubt>,
 }
 
-/// Why a file is opened.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
-    Serve,
-    /// The file stays as it is.
-    Export,
-    /// The same without verifying it, for what is left of a damaged one.
-    Salvage,
-}
-
-/// How a change becomes durable.
-enum Commit {
-    /// By a checkpoint, before the call returns.
-    Synced,
-    /// By this record, at the journal's next sync.
-    Journaled(JournalRecord),
-}
-
 impl Disk {
-    /// Verifies all of `file`, or begins an empty one. Blocks. Errors: see [`is_damage`].
-    pub(crate) fn open(env: Arc<dyn Environment>, file: StoreFile) -> io::Result<Arc<Self>> {
-        Self::open_as(env.random(), Some(env), file, Purpose::Serve)
-    }
-
-    pub(crate) fn open_as(
-        new_id: CopyId,
-        env: Option<Arc<dyn Environment>>,
-        file: StoreFile,
-        purpose: Purpose,
-    ) -> io::Result<Arc<Self>> {
-        let backend = |file| match purpose {
-            Purpose::Serve => Ok(backend::Boxed::new(file)),
-            Purpose::Export | Purpose::Salvage => {
-                backend::Boxed::unchanging(file).map_err(io_error)
-            }
-        };
-        let database = Database::builder()
-            .set_cache_size(CACHE_BYTES)
-            .set_check_integrity_on_open(purpose != Purpose::Salvage)
-            .create_with_backend(backend(file.backend)?)
-            .map_err(io_error)?;
-
-        let reading = database.begin_read().map_err(io_error)?;
-        let stored: Option<Identity> = match reading.open_table(LOCAL) {
-            Err(redb::TableError::TableDoesNotExist(_)) => None,
-            local => get(&local.map_err(io_error)?, IDENTITY_ROW)?,
-        };
-        drop(reading);
-        if stored.as_ref().is_some_and(|stored| stored.format > FORMAT) {
-            return Err(newer_release());
-        }
-
-        let is_new = stored.is_none();
-        let identity = stored.unwrap_or(Identity {
-            format: FORMAT,
-            id: new_id,
-            birth: file.birth,
-            syncs: 0,
-            doubt: None,
-        });
-        let is_copied = !file.is_moved && file.birth.is_some() && identity.birth != file.birth;
-        let doubt = identity.doubt.or(is_copied.then_some(Doubt::Restored));
-        let is_old = identity.format < FORMAT;
-        let journal = Box::new(backend(file.journal)?);
-        let (journal, records) =
-            Journal::open(journal, identity.id, identity.syncs, is_new || is_old)?;
-        if journal.is_damaged && purpose != Purpose::Salvage {
-            return Err(damaged("its journal lacks writes"));
-        }
-        let disk = Self {
-            env,
-            database: RwLock::new(Some(database)),
-            id: identity.id.into(),
-            birth: file.birth,
-            journal,
-            scans: Scans::default(),
-            doubt: Mutex::new(doubt),
-            failure: Mutex::default(),
-        };
-
-        disk.change(|writing| {
-            if is_old {
-                machine::add_digest(writing)?;
-            }
-            if doubt.is_some() {
-                log::withdraw_lead(writing)?;
-            }
-            machine::replay(writing, records)
-        })?;
-        disk.journal.lock().is_due = is_old || is_copied;
-        if is_new || file.is_moved {
-            disk.transact(Commit::Synced, |_| Ok(()))?;
-        }
-        Ok(Arc::new(disk))
-    }
-
     pub(crate) fn id(&self) -> CopyId {
         self.id.load(Ordering::Relaxed)
     }
 
-    /// Makes this the oldest backup of the copy `id`. Blocks.
-    pub(crate) fn succeed(&self, id: CopyId) -> io::Result<()> {
-        let mut end = self.journal.lock();
-        self.id.store(id, Ordering::Relaxed);
-        self.doubt_at(&mut end, Some(Doubt::Restored), 0)
-    }
-
     pub(crate) fn doubt(&self) -> Option<Doubt> {
         *lock(&self.doubt)
-    }
-
-    /// Stores `doubt`. `seen`: the most syncs that a peer has seen of this copy. Blocks.
-    pub(crate) fn set_doubt(&self, doubt: Option<Doubt>, seen: u64) -> io::Result<()> {
-        self.doubt_at(&mut self.journal.lock(), doubt, seen)
-    }
-
-    fn doubt_at(&self, end: &mut JournalEnd, doubt: Option<Doubt>, seen: u64) -> io::Result<()> {
-        *lock(&self.doubt) = doubt;
-        let number = self.journal.next_number().max(seen);
-        self.checkpoint(end, number.saturating_add(SYNCS_SKIPPED), |_| Ok(()))
     }
 
     /// Grows with each change that the disk has confirmed, in the life of the file.
@@ -224,15 +128,9 @@ impl Disk {
         lock(&self.failure).as_ref().map(duplicate)
     }
 
-    /// Whether a salvaged file lacks its latest writes.
-    pub(crate) const fn is_partial(&self) -> bool {
-        self.journal.is_damaged
-    }
-
-    /// Empties the journal. Damage then costs single values, instead of all later writes.
-    pub(crate) async fn settle(self: &Arc<Self>) -> io::Result<()> {
-        self.run(|disk| disk.transact(Commit::Synced, |_| Ok(())))
-            .await
+    /// Blocks.
+    pub(crate) fn summary(&self) -> Summary {
+        self.rows().summary.clone()
     }
 
     /// Stops the copy.
@@ -242,16 +140,16 @@ impl Disk {
 
     /// Makes all changes so far durable.
     pub(crate) async fn flush(self: &Arc<Self>) -> io::Result<()> {
-        if self.journal.is_synced() {
+        if lock(&self.log).unwritten.is_empty() && self.syncs() >= self.journal.written() {
             return Ok(());
         }
-        self.run(|disk| disk.journal.sync()).await
+        self.run(Self::sync).await
     }
 
     /// Releases the file, even while tasks still hold this. Blocks.
     pub(crate) fn close(&self) {
         // No change may reach the journal once another run can open it.
-        let _end = self.journal.lock();
+        self.journal.lock().is_broken = true;
         let database = self.database.write();
         database.unwrap_or_else(PoisonError::into_inner).take();
     }
@@ -284,68 +182,35 @@ impl Disk {
         result.inspect_err(|error| self.fail(error))
     }
 
+    /// Like [`Self::run`], for a job that nobody awaits.
+    fn spawn(self: &Arc<Self>, job: impl FnOnce(&Arc<Self>) -> io::Result<()> + Send + 'static) {
+        let disk = Arc::clone(self);
+        let job = move || catching(|| job(&disk)).unwrap_or_else(|error| disk.fail(&error));
+        if let Some(env) = &self.env {
+            env.run_blocking(Box::new(job));
+        }
+    }
+
+    fn rows(&self) -> RwLockReadGuard<'_, RecentRows> {
+        self.rows.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn rows_mut(&self) -> RwLockWriteGuard<'_, RecentRows> {
+        self.rows.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn begin_read(&self) -> io::Result<ReadTransaction> {
         self.with_database(|database| database.begin_read().map_err(io_error))
     }
 
-    fn transact<T>(
-        &self,
-        commit: Commit,
-        change: impl FnOnce(&WriteTransaction) -> io::Result<T>,
-    ) -> io::Result<T> {
-        let mut end = self.journal.lock();
-        let Commit::Journaled(record) = commit else {
-            return self.checkpoint(&mut end, self.journal.next_number(), change);
-        };
-
-        let result = self.change(change)?;
-        // After a failed record, a later one would leave a hole.
-        let appended = self.journal.append(&mut end, &record);
-        if !appended.inspect_err(|_| end.is_due = true)? {
-            self.checkpoint(&mut end, self.journal.next_number(), |_| Ok(()))?;
-        }
-        Ok(result)
-    }
-
-    /// Commits in memory.
-    fn change<T>(&self, change: impl FnOnce(&WriteTransaction) -> io::Result<T>) -> io::Result<T> {
+    /// Commits past the journal, and so is durable only with the next checkpoint.
+    fn change(&self, change: impl FnOnce(&WriteTransaction) -> io::Result<()>) -> io::Result<()> {
         self.with_database(|database| {
             let mut writing = database.begin_write().map_err(io_error)?;
             writing.set_durability(Durability::None).map_err(io_error)?;
-            let result = change(&writing)?;
-            writing.commit().map(|()| result).map_err(io_error)
+            change(&writing)?;
+            writing.commit().map_err(io_error)
         })
-    }
-
-    fn checkpoint<T>(
-        &self,
-        end: &mut JournalEnd,
-        number: u64,
-        change: impl FnOnce(&WriteTransaction) -> io::Result<T>,
-    ) -> io::Result<T> {
-        let identity = Identity {
-            format: FORMAT,
-            id: self.id(),
-            birth: self.birth,
-            syncs: number,
-            doubt: self.doubt(),
-        };
-        let result = self.with_database(|database| {
-            let mut writing = database.begin_write().map_err(io_error)?;
-            // Otherwise redb would take later damage for a torn commit, and go back to the previous
-            // one. Nor could it open a damaged file for an export.
-            writing.set_quick_repair(true);
-            let result = change(&writing)?;
-            put(
-                &mut writing.open_table(LOCAL).map_err(io_error)?,
-                IDENTITY_ROW,
-                &identity,
-            )?;
-            writing.commit().map(|()| result).map_err(io_error)
-        })?;
-
-        self.journal.restart(end, self.id(), number);
-        Ok(result)
     }
 
     fn with_database<T>(&self, job: impl FnOnce(&Database) -> io::Result<T>) -> io::Result<T> {
@@ -435,13 +300,7 @@ fn get<T: DeserializeOwned>(
     sealed.map(|sealed| decode(row, sealed.value())).transpose()
 }
 
-/// Returns the size of the stored value.
-fn put(
-    table: &mut redb::Table<'_, &'static [u8], &'static [u8]>,
-    row: &[u8],
-    value: &impl Serialize,
-) -> io::Result<usize> {
+fn put(table: &mut Table<'_>, row: &[u8], value: &impl Serialize) -> io::Result<()> {
     let sealed = seal(row, codec::encode(value));
-    table.insert(row, &sealed[..]).map_err(io_error)?;
-    Ok(sealed.len())
+    table.insert(row, &sealed[..]).map(drop).map_err(io_error)
 }

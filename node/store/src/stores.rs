@@ -161,7 +161,7 @@ impl Stores {
             .flat_map(|store| self.host(store))
         {
             // The journal has everything.
-            host.disk().settle().await.ok();
+            host.disk().run(|disk| disk.settle()).await.ok();
         }
     }
 
@@ -247,7 +247,7 @@ impl Stores {
         match ask {
             Ask::Raft(header, ask) => member()?.on_raft(peer, header, ask).await,
             Ask::Hello => member()?.hello(),
-            Ask::Standing => member()?.standing().await.map(Answer::Standing),
+            Ask::Standing => Ok(Answer::Standing(member()?.standing().await)),
             Ask::ReadIndex => member()?.read_index().await.map(Answer::Index),
             Ask::Survey => Ok(Answer::Survey(Box::new(member()?.survey().await))),
             Ask::Propose(writes) => {

@@ -31,7 +31,7 @@ use crate::{
     peers::{Peers, is_outdated},
     raft::{CopyId, MemberNode, Types, Vote},
     storage::{Disk, PAGE_ROWS_MAX, Scan, ScanPage, SnapshotRows},
-    trust::{Doubt, Trust},
+    trust::Trust,
     wire::{self, Answer, Ask, Header, RaftAnswer, RaftAsk, Reply, Stamp, unavailable, unknown},
 };
 
@@ -71,13 +71,27 @@ pub(crate) fn request(
     lane: StoreLane,
     ask: &Ask,
 ) -> BoxFuture<'static, Reply> {
-    // A broken link fails its requests sooner. These limits catch a peer that never replies.
-    let limit = Duration::from_secs(match lane {
-        StoreLane::Urgent => 3,
-        StoreLane::Calls => 10,
-        StoreLane::Log => 120,
+    let request = wire::encode(&(store, ask));
+    exchange(env, peer, lane, request, Duration::ZERO)
+}
+
+fn exchange(
+    env: &dyn Environment,
+    peer: NodeId,
+    lane: StoreLane,
+    request: Bytes,
+    round_trip: Duration,
+) -> BoxFuture<'static, Reply> {
+    let near = Duration::from_millis(match lane {
+        StoreLane::Urgent => 2_500,
+        StoreLane::Calls => 8_000,
+        // Installing a large snapshot takes long. The urgent lane notices a dead connection.
+        StoreLane::Log => 90_000,
     });
-    let reply = timeout(limit, env.send(peer, lane, wire::encode(&(store, ask))));
+    // The peer may have to ask a majority.
+    let patience = near + 2 * round_trip;
+    // A broken link fails its requests sooner. This catches a peer that only answers others.
+    let reply = timeout(patience * 5 / 4, env.send(peer, lane, request, patience));
 
     Box::pin(async move {
         match reply.await.unwrap_or(Err(LinkError::Lost)) {
@@ -108,7 +122,9 @@ impl Transport {
         lane: StoreLane,
         ask: &Ask,
     ) -> BoxFuture<'static, Reply> {
-        request(&*self.env, self.store, peer, lane, ask)
+        let round_trip = lock(&self.peers).round_trip(&[peer]);
+        let request = wire::encode(&(self.store, ask));
+        exchange(&*self.env, peer, lane, request, round_trip)
     }
 
     pub(crate) fn stamp(&self) -> Stamp {
@@ -132,15 +148,15 @@ impl Transport {
     }
 
     pub(crate) fn mark_diverged(&self) {
-        *lock(&self.trust) = Trust::Doubted(Doubt::Diverged);
+        *lock(&self.trust) = Trust::Diverged;
     }
 
     /// Errors: the reply of a copy that takes no part in Raft.
     pub(crate) fn require_voice(&self) -> Result<(), Box<Reply>> {
         match self.trust() {
             Trust::Full | Trust::Behind(_) => Ok(()),
-            Trust::Doubted(Doubt::Diverged) => Err(Box::new(Ok(Answer::Diverged))),
-            trust @ Trust::Doubted(Doubt::Restored) => Err(Box::new(Err(unavailable(
+            Trust::Diverged => Err(Box::new(Ok(Answer::Diverged))),
+            trust @ Trust::Restored => Err(Box::new(Err(unavailable(
                 trust.problem().unwrap_or_default(),
             )))),
         }
@@ -178,7 +194,7 @@ impl Transport {
 
     fn check_own(&self, seen: Option<Stamp>) {
         if let Some(seen) = seen.filter(|&seen| is_outdated(self.opened_with, seen)) {
-            self.change_trust(Trust::Full, Trust::Doubted(Doubt::Restored));
+            self.change_trust(Trust::Full, Trust::Restored);
             self.outdated_by.get_or_init(|| seen);
         }
     }
@@ -330,7 +346,8 @@ impl MemberLink {
                 transfer,
                 number,
                 rows,
-                summary: is_last.then(|| Box::new(scan.summary.clone())),
+                summary: Box::new(scan.summary.clone()),
+                is_last,
             };
             replies.push_back(self.send(StoreLane::Log, page));
 

@@ -16,6 +16,8 @@ use crate::raft::{CopyId, LogId, LogIdForm, Vote, VoteForm};
 /// What a file records against itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Doubt {
+    /// It has dropped its log, which ended with this entry, and waits for a snapshot.
+    Emptied(Option<LogIdForm>),
     /// It may be older than an earlier file of the same copy.
     Restored,
     /// Two copies have applied different writes. Only a person can choose between them.
@@ -27,8 +29,9 @@ pub(crate) enum Trust {
     Full,
     /// It takes entries, but does not stand for election until its log reaches this one.
     Behind(Option<LogId>),
-    /// It takes no part in Raft.
-    Doubted(Doubt),
+    /// With these two doubts, it takes no part in Raft.
+    Restored,
+    Diverged,
 }
 
 /// A member's answer to a copy in doubt.
@@ -67,20 +70,43 @@ impl Standing {
     }
 }
 
+impl Doubt {
+    pub(crate) fn after_copying(earlier: Option<Self>) -> Self {
+        earlier
+            .filter(|it| *it == Self::Diverged)
+            .unwrap_or(Self::Restored)
+    }
+
+    /// `last`: the end of the dropped log.
+    pub(crate) fn after_emptying(earlier: Option<Self>, last: Option<LogId>) -> Self {
+        let emptied = |last: Option<LogId>| Self::Emptied(last.map(Into::into));
+        match earlier {
+            None => emptied(last),
+            Some(Self::Emptied(floor)) => emptied(last.max(floor.map(Into::into))),
+            Some(graver @ (Self::Restored | Self::Diverged)) => graver,
+        }
+    }
+}
+
 impl Trust {
     pub(crate) fn of(doubt: Option<Doubt>) -> Self {
-        doubt.map_or(Self::Full, Self::Doubted)
+        match doubt {
+            None => Self::Full,
+            Some(Doubt::Emptied(last)) => Self::Behind(last.map(Into::into)),
+            Some(Doubt::Restored) => Self::Restored,
+            Some(Doubt::Diverged) => Self::Diverged,
+        }
     }
 
     /// Why the copy serves nothing but local reads and exports.
     pub(crate) const fn problem(self) -> Option<&'static str> {
         match self {
             Self::Full => None,
-            Self::Behind(_) => Some("its files were copied or restored, and it is catching up"),
-            Self::Doubted(Doubt::Restored) => {
+            Self::Behind(_) => Some("it is catching up"),
+            Self::Restored => {
                 Some("its files were copied or restored, so it waits for a leader or for all hosts")
             }
-            Self::Doubted(Doubt::Diverged) => Some(
+            Self::Diverged => Some(
                 "the copies differ, as after the rollback of a disk; all keep their files, so \
                  choose one with `state export --from`, and restore it",
             ),
@@ -92,7 +118,7 @@ impl Trust {
         match self {
             Self::Full => true,
             Self::Behind(floor) => last >= floor,
-            Self::Doubted(_) => false,
+            Self::Restored | Self::Diverged => false,
         }
     }
 }

@@ -115,13 +115,14 @@ pub(crate) enum RaftAsk {
         to: CopyId,
         last: Option<LogIdForm>,
     },
-    /// A page of a snapshot. The last one has the summary.
+    /// A page of a snapshot.
     Page {
         vote: VoteForm,
         transfer: u64,
         number: u64,
         rows: Vec<Row>,
-        summary: Option<Box<Summary>>,
+        summary: Box<Summary>,
+        is_last: bool,
     },
 }
 

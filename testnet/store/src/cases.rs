@@ -16,6 +16,7 @@ use crate::{
     world::peer,
 };
 
+mod files;
 mod restores;
 
 const HOSTS: [u32; 3] = [1, 2, 3];
@@ -163,6 +164,27 @@ fn hosts_two_seconds_apart_elect_a_leader() {
         sleep(MINUTE).await;
         assert_eq!(world.add(follower, "n", 1).await, Ok(1));
     });
+}
+
+#[test]
+fn hosts_two_seconds_apart_answer_each_call_and_catch_up_a_copied_one() {
+    for seed in 0..5 {
+        run(seed, 4, async |world| {
+            world.create(&HOSTS, Some(0), QUOTA).await;
+            let (leader, copied) = (world.leader().await.unwrap(), follower(&world).await);
+            world.set_links(Duration::from_secs(1), 0);
+            world.copy_file(copied);
+            world.start(copied);
+            sleep(MINUTE).await;
+
+            world.crash(HOSTS.iter().sum::<u32>() - leader - copied);
+            for (sum, host) in (1..9).zip([leader, copied].into_iter().cycle()) {
+                sleep(Duration::from_millis(world.draw(0..2_000))).await;
+                assert_eq!(world.add(host, "n", 1).await, Ok(sum), "seed {seed}");
+                world.get(host, "n").await.unwrap();
+            }
+        });
+    }
 }
 
 #[test]

@@ -54,6 +54,14 @@ impl CopyFiles {
         }
     }
 
+    /// Those of format 1.
+    #[cfg(test)]
+    pub(crate) fn without_journal(database: Vec<u8>) -> Self {
+        let files = Self::default();
+        lock(&files.parts[0]).bytes = database;
+        files
+    }
+
     /// As a snapshot of the disk has them.
     pub(crate) fn snapshot(&self) -> Self {
         let copy = |part: &Arc<Mutex<MemoryFile>>| Arc::new(Mutex::new(lock(part).clone()));

@@ -1,5 +1,4 @@
-//! Clients at all nodes under drawn faults: power cuts, partitions, moves, jumps of the clock,
-//! expulsions, exports, restores, and disks that are lost, full, slow, copied or rolled back.
+//! Clients at all nodes under drawn faults, and the verdict on their history.
 
 use std::time::Duration;
 
@@ -10,10 +9,13 @@ use opus_ipc::message::{
 };
 use tokio::time::sleep;
 
+use self::faults::{Faults, draw_hosts};
 use crate::{
     history::{History, RecordedCall},
-    world::{StoreWorld, lock, run},
+    world::{StoreWorld, run},
 };
+
+mod faults;
 
 const NODES: u32 = 6;
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
@@ -22,6 +24,8 @@ const DURATION: Duration = Duration::from_secs(40);
 const RECOVERY_TIME: Duration = Duration::from_secs(60);
 /// So small that logs are compacted, and returning hosts need snapshots.
 const QUOTA_BYTES: u64 = 4 << 10;
+/// With so much, a snapshot does not fit beside the rows that it replaces.
+const BALLAST_BYTES: usize = 2_500;
 
 /// Why a run has failed, with its events.
 #[derive(Debug)]
@@ -38,17 +42,23 @@ pub fn run_seed(seed: u64, staleness_ms: u64) -> Result<usize, SeedFailure> {
         world
             .create(&draw_hosts(&world), Some(staleness_ms), QUOTA_BYTES)
             .await;
+        add_ballast(&world).await;
         world.set_links(Duration::from_millis(world.draw(1..40)), world.draw(0..10));
 
         let history = History::default();
         let end = world.elapsed() + DURATION;
         let clients = join_all((0..NODES).map(|node| run_client(&world, &history, node, end)));
-        tokio::join!(biased; clients, inject_faults(&world, &history, end));
+        let mut faults = Faults::new(&world, &history);
+        let (_, injected) = tokio::join!(biased; clients, faults.inject(end));
+        injected.map_err(|cause| SeedFailure::NoRecovery(format!("{world:?}\n{cause}")))?;
 
         world.set_links(Duration::from_millis(10), 0);
         let has_recovered = world.settle(RECOVERY_TIME).await && read_all(&world, &history).await;
 
-        if !history.is_linearizable() {
+        if !has_recovered && faults.has_hidden_a_rollback && have_all_stopped(&world).await {
+            // No host could know that the others had forgotten writes.
+            Ok(history.len())
+        } else if !history.is_linearizable() {
             Err(SeedFailure::NotLinearizable(format!("{world:?}")))
         } else if has_recovered {
             Ok(history.len())
@@ -57,6 +67,30 @@ pub fn run_seed(seed: u64, staleness_ms: u64) -> Result<usize, SeedFailure> {
             Err(SeedFailure::NoRecovery(format!("{world:?}\n{view:?}")))
         }
     })
+}
+
+/// In every other run.
+async fn add_ballast(world: &StoreWorld) {
+    let set = StateOp::Set {
+        key: "ballast".to_owned(),
+        value: vec![0; BALLAST_BYTES * draw_index(world, 2)].into(),
+    };
+    let params = StateCommit::new("", vec![set]);
+    let written = world.call(0, async |caller| caller.commit(params).await);
+    written.await.expect("no fault has begun");
+}
+
+/// Whether each host refuses to serve, and names the cause.
+async fn have_all_stopped(world: &StoreWorld) -> bool {
+    let reads = join_all(
+        world
+            .hosts()
+            .into_iter()
+            .map(|host| world.get(host, KEYS[0])),
+    );
+    let names_cause =
+        |read: Result<_, Fault>| read.is_err_and(|it| it.msg.contains("copies differ"));
+    reads.await.into_iter().all(names_cause)
 }
 
 /// Every host must have every acknowledged write.
@@ -91,25 +125,12 @@ async fn get(
     node: u32,
     key: &str,
 ) -> Result<(i64, u64), Fault> {
-    let begun_at = history.now();
+    let (begun_at, group) = (history.now(), world.group_at(node));
     let number = |stored: StateValue| (number_of(&stored.value), stored.rev);
 
     let (seen, rev) = world.get(node, key).await?.map_or((0, 0), number);
-    history.record(key, begun_at, RecordedCall::Get { seen });
+    history.record((group, key), begun_at, RecordedCall::Get { seen });
     Ok((seen, rev))
-}
-
-/// An export counts as a read of all keys.
-async fn export(world: &StoreWorld, history: &History, node: u32) {
-    let begun_at = history.now();
-    let Ok(entries) = world.export(node).await else {
-        return;
-    };
-    for key in KEYS {
-        let entry = entries.iter().find(|entry| entry.key == key);
-        let seen = entry.map_or(0, |entry| number_of(&entry.value));
-        history.record(key, begun_at, RecordedCall::Get { seen });
-    }
 }
 
 fn number_of(value: &[u8]) -> i64 {
@@ -118,18 +139,21 @@ fn number_of(value: &[u8]) -> i64 {
 }
 
 async fn add(world: &StoreWorld, history: &History, node: u32, key: &str) {
-    let (begun_at, amount) = (history.now(), draw_amount(world));
+    let (begun_at, group, amount) = (history.now(), world.group_at(node), draw_amount(world));
     let sum = match world.add(node, key, amount).await {
         Ok(sum) => Some(sum),
         Err(fault) if fault.code == Code::Deadline => None,
         // Such a write must have no effect, or a later read has no explanation.
         Err(_) => return,
     };
-    history.record(key, begun_at, RecordedCall::Add { amount, sum });
+    history.record((group, key), begun_at, RecordedCall::Add { amount, sum });
 }
 
 async fn swap(world: &StoreWorld, history: &History, node: u32, key: &str) {
-    let Ok((old, rev)) = get(world, history, node, key).await else {
+    let group = world.group_at(node);
+    let read = get(world, history, node, key).await;
+    // A restore changes the revision of each value.
+    let Some((old, rev)) = read.ok().filter(|_| world.group_at(node) == group) else {
         return;
     };
     let new = old + draw_amount(world);
@@ -150,97 +174,11 @@ async fn swap(world: &StoreWorld, history: &History, node: u32, key: &str) {
         Err(Code::Deadline) => None,
         Err(_) => return,
     };
-    history.record(key, begun_at, RecordedCall::Swap { old, new, has_won });
-}
-
-async fn inject_faults(world: &std::sync::Arc<StoreWorld>, history: &History, end: Duration) {
-    while world.elapsed() < end {
-        let hosts = world.hosts();
-        let host = hosts[draw_index(world, hosts.len())];
-        let backup = world.file(host);
-        sleep(Duration::from_millis(world.draw(0..2_000))).await;
-
-        let kind = world.draw(0..19);
-        world.note(format!("fault {kind} at {host} of {hosts:?}"));
-        match kind {
-            // A store survives the loss of a disk only while all others are intact.
-            0 if world.settle(Duration::ZERO).await => world.replace_file(host, None),
-            1 if world.settle(Duration::ZERO).await => world.restore_file(host, backup),
-            2 => world.move_to(&draw_hosts(world)),
-            3 => hosts.iter().for_each(|&host| world.crash(host)),
-            4 => *lock(&world.supply(host).is_full) = true,
-            5 => world.isolate(world.leader().await.unwrap_or(host)),
-            6 => {
-                for _ in 0..NODES {
-                    world.cut(draw_node(world), draw_node(world));
-                }
-            }
-            10 => hosts.iter().for_each(|&host| world.copy_file(host)),
-            11 => world.copy_file(host),
-            // The only other copy of the latest writes may be cut off.
-            12 if backup.is_some() && world.settle(Duration::ZERO).await => {
-                world.isolate(hosts[draw_index(world, hosts.len())]);
-                sleep(Duration::from_millis(world.draw(0..2_000))).await;
-                world.restore_file(host, backup);
-                world.heal();
-                world.isolate(hosts[draw_index(world, hosts.len())]);
-                world.start(host);
-            }
-            13 => *lock(&world.supply(host).delay_ms) = world.draw(50..1_500),
-            14 => *lock(&world.supply(host).slept) += Duration::from_secs(world.draw(1..7_200)),
-            15 => world.kill(world.leader().await.unwrap_or(host)),
-            // An expelled host is replaced.
-            16 => {
-                world.isolate(host);
-                let others = (0..NODES).filter(|&node| node != host);
-                world.move_to(&others.take(3).collect::<Vec<_>>());
-            }
-            17 => export(world, history, host).await,
-            // No spec follows, so it must not touch the store.
-            18 => {
-                if let Ok(table) = world.begin_restore(Vec::new()).await {
-                    let patience = Duration::from_millis(world.draw(0..3_000));
-                    world.hand_over(&table, patience).await.ok();
-                }
-            }
-            _ => {
-                // The power fails in the middle of a commit.
-                let victim = world.leader().await.filter(|_| kind == 7).unwrap_or(host);
-                *lock(&world.supply(victim).fuse) = u32::try_from(world.draw(0..40)).ok();
-            }
-        }
-
-        // Some faults overlap.
-        if world.draw(0..3) > 0 {
-            sleep(Duration::from_millis(world.draw(0..6_000))).await;
-            repair(world);
-        }
-    }
-    repair(world);
-}
-
-fn repair(world: &std::sync::Arc<StoreWorld>) {
-    world.note("repair");
-    world.heal();
-    for node in 0..NODES {
-        let supply = world.supply(node);
-        (*lock(&supply.is_full), *lock(&supply.fuse)) = (false, None);
-        *lock(&supply.delay_ms) = 0;
-        world.start(node);
-    }
-}
-
-/// Three to five nodes.
-fn draw_hosts(world: &StoreWorld) -> Vec<u32> {
-    let mut hosts: Vec<u32> = (0..NODES).collect();
-    for _ in 0..[3, 3, 3, 2, 1][draw_index(world, 5)] {
-        hosts.remove(draw_index(world, hosts.len()));
-    }
-    hosts
-}
-
-fn draw_node(world: &StoreWorld) -> u32 {
-    u32::try_from(world.draw(0..NODES.into())).expect("it is below a u32")
+    history.record(
+        (group, key),
+        begun_at,
+        RecordedCall::Swap { old, new, has_won },
+    );
 }
 
 fn draw_index(world: &StoreWorld, count: usize) -> usize {

@@ -34,7 +34,8 @@ pub(crate) enum RecordedCall {
 pub(crate) struct History {
     /// A paused clock gives many events the same time, so they are counted instead.
     events: AtomicI64,
-    keys: Mutex<BTreeMap<String, Vec<Operation<Number>>>>,
+    /// By the group of a generation, and the key.
+    keys: Mutex<BTreeMap<(u64, String), Vec<Operation<Number>>>>,
 }
 
 /// Its values only rise, so a value stands for its revision.
@@ -47,8 +48,14 @@ impl History {
         self.events.fetch_add(1, Ordering::Relaxed)
     }
 
+    /// Begins the history of a key in a restored group.
+    pub(crate) fn restore(&self, group: u64, key: &str, amount: i64) {
+        let sum = Some(amount);
+        self.record((group, key), self.now(), RecordedCall::Add { amount, sum });
+    }
+
     /// Records a call that ends now. One with an unknown result may take effect at any later time.
-    pub(crate) fn record(&self, key: &str, begun_at: i64, call: RecordedCall) {
+    pub(crate) fn record(&self, (group, key): (u64, &str), begun_at: i64, call: RecordedCall) {
         let is_open = matches!(
             call,
             RecordedCall::Add { sum: None, .. } | RecordedCall::Swap { has_won: None, .. }
@@ -61,7 +68,7 @@ impl History {
             metadata: None,
         };
         lock(&self.keys)
-            .entry(key.to_owned())
+            .entry((group, key.to_owned()))
             .or_default()
             .push(operation);
     }

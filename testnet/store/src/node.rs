@@ -76,9 +76,10 @@ impl Environment for NodeRun {
         peer: NodeId,
         lane: StoreLane,
         request: Bytes,
+        patience: Duration,
     ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
         match self.powered_world() {
-            Ok(world) => world.deliver(self.index, peer, lane, request),
+            Ok(world) => world.deliver(self.index, peer, lane, request, patience),
             Err(_) => Box::pin(async { Err(LinkError::NotSent) }),
         }
     }

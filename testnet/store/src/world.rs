@@ -260,6 +260,11 @@ impl StoreWorld {
             .collect()
     }
 
+    /// The group that the next call at `node` goes to.
+    pub(crate) fn group_at(&self, node: u32) -> u64 {
+        self.app_at(node).map_or(0, |app| app.table.group)
+    }
+
     pub(crate) fn node_count(&self) -> u32 {
         u32::try_from(self.nodes.len()).expect("`run` takes a u32")
     }
@@ -342,9 +347,19 @@ impl StoreWorld {
 
     /// Returns all keys and secrets, as `node` exports them.
     pub async fn export(&self, node: u32) -> Result<Vec<StateEntry>, Fault> {
+        self.export_from(node, None).await
+    }
+
+    /// The same from the copy of `host`, if one is given.
+    pub(crate) async fn export_from(
+        &self,
+        node: u32,
+        host: Option<u32>,
+    ) -> Result<Vec<StateEntry>, Fault> {
+        let from = host.map(|host| peer(host).0);
         let (mut entries, mut cursor) = (Vec::new(), None);
         loop {
-            let page = self.call(node, async |caller| caller.export(None, cursor).await);
+            let page = self.call(node, async |caller| caller.export(from, cursor).await);
             let page = page.await?;
             entries.extend(page.entries);
             cursor = page.next;

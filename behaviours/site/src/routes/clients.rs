@@ -266,8 +266,7 @@ pub fn source_of(site: &Site, service: OverlayId) -> ReplicaSource {
 
 /// The weights of a service's `replicas` for the clients of the node `me`, which is at `place`.
 ///
-/// A host of a store with stale reads prefers its own replica. One elsewhere would add the round
-/// trip that the staleness is meant to save.
+/// A host of a store prefers its own replica. One elsewhere adds a round trip, and saves at most one.
 pub fn weights_at(
     site: &Site,
     service: OverlayId,
@@ -278,7 +277,7 @@ pub fn weights_at(
     let mut weights = source_of(site, service).weigh(replicas, place, latency_ms(site, service));
 
     let store = site.spec(service).and_then(|spec| spec.state.as_deref());
-    if store.is_some_and(|store| store.staleness_ms != Some(0) && store.has_host(me)) {
+    if store.is_some_and(|store| store.has_host(me)) {
         prefer_own(me, replicas, &mut weights);
     }
     weights

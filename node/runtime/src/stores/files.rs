@@ -24,7 +24,7 @@ use opus_config::{
     wall_clock,
 };
 use opus_core::OverlayId;
-use opus_store::{StoreApp, StoreFile, StoreId};
+use opus_store::{StoreApp, StoreFile, StoreId, reservation_of};
 use opus_transport::task::lock;
 
 use crate::sys;
@@ -33,8 +33,6 @@ pub(super) mod stopped;
 
 /// Time for which the file of a retired, replaced or moved store stays.
 const KEEP_TIME: Duration = Duration::from_secs(7 * 86_400);
-/// A file takes about twice its data, and the log up to half of the quota.
-const RESERVE_FACTOR: u64 = 3;
 /// What a file may take beyond its reservation, even at the disk limit.
 const SLACK_BYTES: u64 = 16 << 20;
 /// Time for which a consent holds its room, until the copy has a file.
@@ -117,7 +115,7 @@ impl StoreFiles {
         promised.retain(|_, (_, until)| now < *until);
         self.check_room(&promised, overlay, bytes_max)?;
 
-        let bytes = bytes_max.saturating_mul(RESERVE_FACTOR);
+        let bytes = reservation_of(bytes_max);
         promised.insert(overlay, (bytes, now + PROMISE_TIME));
         Ok(())
     }
@@ -132,7 +130,7 @@ impl StoreFiles {
         let lacking = |overlay, bytes: u64| {
             bytes.saturating_sub(reserved.get(&overlay).copied().unwrap_or(0))
         };
-        let needed = lacking(overlay, bytes_max.saturating_mul(RESERVE_FACTOR));
+        let needed = lacking(overlay, reservation_of(bytes_max));
         let others = promised.iter().filter(|&(&other, _)| other != overlay);
         let others = others.map(|(&other, &(bytes, _))| lacking(other, bytes));
 
@@ -149,7 +147,7 @@ impl StoreFiles {
             .check_room(&lock(&self.promised), store.overlay, bytes_max)
             .is_ok()
         {
-            lock(&self.founded).insert(store, bytes_max.saturating_mul(RESERVE_FACTOR));
+            lock(&self.founded).insert(store, reservation_of(bytes_max));
         }
     }
 
@@ -243,7 +241,7 @@ impl StoreFiles {
             }
 
             let current = app.filter(|app| is_in_use && app.id() == file.store);
-            let reservation = current.map_or(0, |app| RESERVE_FACTOR * app.table.bytes_max);
+            let reservation = current.map_or(0, |app| reservation_of(app.table.bytes_max));
             unwritten_bytes += reservation.saturating_sub(file.bytes);
 
             let founded = lock(&self.founded).get(&file.store).copied();

@@ -52,6 +52,7 @@ pub(super) struct Links {
 #[derive(Debug)]
 struct Request {
     message: Bytes,
+    patience: Duration,
     reply: ReplySender,
 }
 
@@ -89,6 +90,7 @@ impl Links {
         peer: NodeId,
         lane: StoreLane,
         message: Bytes,
+        patience: Duration,
     ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
         let mut open = lock(&self.open);
         if open.get(&(peer, lane)).is_none_or(mpsc::Sender::is_closed) {
@@ -99,7 +101,7 @@ impl Links {
             .or_insert_with(|| self.start(peer, lane));
 
         let (reply, result) = oneshot::channel();
-        if link.try_send(Request { message, reply }).is_err() {
+        if link.try_send(Request { message, patience, reply }).is_err() {
             return futures::future::err(LinkError::NotSent).boxed();
         }
         result
@@ -170,7 +172,7 @@ impl LaneLink {
         ));
 
         let mut pending = Unanswered::new(self.lane, substream.is_relayed);
-        let mut heard_at = Instant::now();
+        let (mut heard_at, mut silence_max) = (Instant::now(), Duration::ZERO);
         let mut is_moving = false;
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -188,8 +190,8 @@ impl LaneLink {
                     drop(caller.send(Ok(message)));
                     heard_at = Instant::now();
                 }
-                Some((place, Request { message, reply })) = next, if has_room => {
-                    self.used_at = Instant::now();
+                Some((place, Request { message, patience, reply })) = next, if has_room => {
+                    (self.used_at, silence_max) = (Instant::now(), patience);
                     if pending.is_empty() {
                         heard_at = self.used_at;
                     }
@@ -200,7 +202,7 @@ impl LaneLink {
                 }
                 result = &mut writing => return result,
                 _ = ticks.tick() => {
-                    if !pending.is_empty() && heard_at.elapsed() > silence_max(self.lane) {
+                    if !pending.is_empty() && heard_at.elapsed() > silence_max {
                         return Err(io::ErrorKind::TimedOut.into());
                     }
                     is_moving = substream.is_relayed && is_direct(&self.handle, self.peer).await;
@@ -248,16 +250,6 @@ impl Unanswered {
         self.bytes -= bytes;
         Some(caller)
     }
-}
-
-/// Time without a reply after which a substream counts as broken.
-const fn silence_max(lane: StoreLane) -> Duration {
-    Duration::from_millis(match lane {
-        StoreLane::Urgent => 2_500,
-        StoreLane::Calls => 8_000,
-        // Installing a large snapshot takes long. The urgent lane notices a dead connection.
-        StoreLane::Log => 90_000,
-    })
 }
 
 async fn is_direct(handle: &Handle, peer: NodeId) -> bool {

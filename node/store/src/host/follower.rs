@@ -29,10 +29,15 @@ pub(super) struct Transfer {
 }
 
 impl RunningCopy {
-    /// Whether a leader is sending a snapshot, and so has a later revision.
-    pub(crate) fn is_receiving(&self) -> bool {
-        let is_busy = self.incoming.try_lock().map_or(true, |it| it.is_some());
-        is_busy && self.leader().is_ok_and(|node| node != self.env().me())
+    /// Deletes the pages of a snapshot that entries have overtaken.
+    pub(super) async fn drop_transfer(&self) -> io::Result<()> {
+        let Ok(mut expected) = self.incoming.try_lock() else {
+            return Ok(());
+        };
+        if expected.take().is_some() {
+            self.machine.receive(true, Vec::new()).await?;
+        }
+        Ok(())
     }
 
     /// Messages keep their order if their futures are first polled in that order.
@@ -92,12 +97,15 @@ impl RunningCopy {
                 number,
                 rows,
                 summary,
+                is_last,
             } => {
                 let page = Transfer {
                     id: transfer,
                     number,
                 };
-                let vote = self.receive(vote.into(), page, rows, summary).await?;
+                let vote = self
+                    .receive(vote.into(), page, rows, (summary, is_last))
+                    .await?;
                 Ok(RaftAnswer::Vote(vote.into()))
             }
         }
@@ -121,7 +129,7 @@ impl RunningCopy {
 
         let ids = rpc.entries.iter().map(|entry| entry.log_id);
         let ids: Vec<_> = rpc.prev_log_id.into_iter().chain(ids).collect();
-        self.compare(rpc.vote, ids.into_iter()).await?;
+        self.compare(rpc.vote, ids.into_iter())?;
 
         let result = self
             .raft
@@ -166,7 +174,7 @@ impl RunningCopy {
         vote: Vote,
         page: Transfer,
         rows: Vec<Row>,
-        summary: Option<Box<Summary>>,
+        (summary, is_last): (Box<Summary>, bool),
     ) -> io::Result<Vote> {
         let mut expected = Arc::clone(&self.incoming).lock_owned().await;
         let own_vote = self.raft.metrics().borrow_watched().vote;
@@ -176,9 +184,12 @@ impl RunningCopy {
             return Err(io::Error::other("it lacks the previous page"));
         }
 
-        let applied = summary.as_ref().and_then(|summary| summary.applied);
-        self.compare(vote, applied.map(Into::into).into_iter())
-            .await?;
+        let known = summary.terms.iter().copied().chain(summary.applied);
+        self.compare(vote, known.map(Into::into))?;
+        let own = self.summary.borrow().clone();
+        if own.index() < summary.index() && !summary.space().fits_beside(own.totals.bytes) {
+            match self.disk().run(|disk| disk.make_room()).await? {}
+        }
 
         // The disk goes on if the sender gives up, so the lock must outlive this call. Otherwise
         // the rows of two transfers could mix.
@@ -186,15 +197,15 @@ impl RunningCopy {
         let stored = tokio::spawn(async move {
             *expected = None;
             machine.receive(page.number == 0, rows).await?;
-            let Some(summary) = summary else {
+            if !is_last {
                 let number = page.number + 1;
                 *expected = Some(Transfer { number, ..page });
                 return Ok(vote);
-            };
+            }
 
             let snapshot = SnapshotOf::<Types, _> {
                 meta: summary.meta()?,
-                snapshot: SnapshotRows::Received,
+                snapshot: SnapshotRows::Received(summary),
             };
             let installed = raft.install_full_snapshot(vote, snapshot).await;
             Ok(installed.map_err(io::Error::other)?.vote)

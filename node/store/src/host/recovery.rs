@@ -3,10 +3,7 @@
 use std::{collections::BTreeMap, convert::Infallible, io, time::Duration};
 
 use futures::future::join_all;
-use openraft::{
-    RaftLogReader, async_runtime::watch::WatchReceiver as _, raft::VoteRequest,
-    storage::RaftLogStorage,
-};
+use openraft::{async_runtime::watch::WatchReceiver as _, raft::VoteRequest};
 use opus_core::NodeId;
 use opus_ipc::message::Fault;
 use tokio::time::{sleep, timeout};
@@ -21,33 +18,30 @@ use crate::{
 };
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// Time for a leader's confirmation, within that of an urgent request.
+/// Time for a near leader's confirmation.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl RunningCopy {
-    pub(crate) async fn standing(&self) -> Result<Standing, Fault> {
-        let confirmed = timeout(CONFIRMATION_TIMEOUT, self.read_index()).await;
-        let vote = self.log.clone().read_vote().await.map_err(unavailable)?;
-        let last = self.last_entry().await.map_err(unavailable)?;
-
-        Ok(Standing {
-            vote: vote.map(Into::into),
-            last: last.map(Into::into),
+    pub(crate) async fn standing(&self) -> Standing {
+        let confirmed = timeout(CONFIRMATION_TIMEOUT + self.round_trip(), self.read_index()).await;
+        Standing {
+            vote: self.log.vote().map(Into::into),
+            last: self.log.last().map(Into::into),
             voters: self.voters(),
             leads: matches!(confirmed, Ok(Ok(_))),
-        })
+        }
     }
 
-    /// Ends the doubt of a restored copy. Returns only with a failure.
+    /// Ends the doubt of a restored or emptied copy. Returns only with a failure.
     pub(super) async fn recover(&self) -> io::Result<Infallible> {
-        let restored = Trust::Doubted(Doubt::Restored);
         if self.disk().doubt() == Some(Doubt::Restored) {
             let floor = self.await_floor().await;
             self.adopt_vote(floor).await?;
-            let behind = Trust::Behind(floor.last);
-            self.transport.change_trust(restored, behind);
+            (self.transport).change_trust(Trust::Restored, Trust::Behind(floor.last));
+        }
 
-            while self.last_entry().await? < floor.last {
+        if let behind @ Trust::Behind(floor) = self.transport.trust() {
+            while self.log.last() < floor {
                 sleep(RETRY_DELAY).await;
             }
             if self.transport.trust() == behind {
@@ -73,8 +67,7 @@ impl RunningCopy {
                 let standing = self.standing_of(other).await;
                 let lost = standing.and_then(|it| it.lost_voter(self.disk().id(), self.env().me()));
                 if let Some(lost) = lost {
-                    self.transport
-                        .change_trust(Trust::Full, Trust::Doubted(Doubt::Restored));
+                    self.transport.change_trust(Trust::Full, Trust::Restored);
                     let cause = "its copy is lost, and it fetches that of the other host";
                     let restart = io::Error::new(io::ErrorKind::Interrupted, cause);
                     let changed = self.disk().run(move |disk| disk.succeed(lost)).await;
@@ -93,8 +86,7 @@ impl RunningCopy {
         }
 
         if is_leading {
-            self.transport
-                .change_trust(Trust::Full, Trust::Doubted(Doubt::Restored));
+            self.transport.change_trust(Trust::Full, Trust::Restored);
             self.disk()
                 .fail(&damaged("the store has moved on since its backup"));
         }
@@ -102,16 +94,14 @@ impl RunningCopy {
     }
 
     /// Stops this copy if a leader with `vote` has `entries` in place of those that it has applied.
-    pub(super) async fn compare(
+    pub(super) fn compare(
         &self,
         vote: Vote,
         mut entries: impl Iterator<Item = LogId>,
     ) -> io::Result<()> {
         let applied = self.summary.borrow().applied.map(LogId::from);
         // A leader that has been replaced may have any entries.
-        if entries.any(|entry| contradicts(applied, entry))
-            && self.log.clone().read_vote().await? <= Some(vote)
-        {
+        if entries.any(|entry| contradicts(applied, entry)) && self.log.vote() <= Some(vote) {
             self.transport.mark_diverged();
             return Err(io::Error::other("it has applied other entries"));
         }
@@ -120,11 +110,11 @@ impl RunningCopy {
 
     async fn standing_of(&self, node: NodeId) -> Option<Standing> {
         if node == self.env().me() {
-            return self.standing().await.ok();
+            return Some(self.standing().await);
         }
         let reply = self
             .transport
-            .request(node, StoreLane::Urgent, &Ask::Standing);
+            .request(node, StoreLane::Calls, &Ask::Standing);
         let Ok(Answer::Standing(standing)) = reply.await else {
             return None;
         };
@@ -158,14 +148,10 @@ impl RunningCopy {
                 committed: false,
                 ..vote
             },
-            last_log_id: floor.last.max(self.last_entry().await?),
+            last_log_id: floor.last.max(self.log.last()),
             leadership_transfer_from: None,
         };
         let ballot = self.raft.vote(request).await;
         ballot.map(drop).map_err(io::Error::other)
-    }
-
-    async fn last_entry(&self) -> io::Result<Option<LogId>> {
-        Ok(self.log.clone().get_log_state().await?.last_log_id)
     }
 }

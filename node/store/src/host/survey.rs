@@ -17,7 +17,7 @@ use crate::{
 
 /// A near member that takes longer is shown as down.
 const HELLO_TIMEOUT: Duration = Duration::from_millis(1_200);
-/// Time for the leader's own survey.
+/// Time for a near leader's own survey.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A member's report on itself.
@@ -53,7 +53,7 @@ impl RunningCopy {
             let reply = self
                 .transport
                 .request(leader, StoreLane::Urgent, &Ask::Survey);
-            timeout(LEADER_TIMEOUT, reply).await.ok()?.ok()
+            timeout(LEADER_TIMEOUT + 2 * self.round_trip(), reply).await.ok()?.ok()
         };
 
         match tokio::join!(of_leader, self.survey()) {

@@ -10,7 +10,6 @@ use tokio::time::{sleep, timeout};
 use super::RunningCopy;
 use crate::{
     command::{Command, Settings},
-    compaction::last_to_drop,
     environment::lock,
     members::{GroupMember, MemberChange, RaftGroup},
     raft::MemberNode,
@@ -95,10 +94,13 @@ impl RunningCopy {
                 return io::Error::other(fatal);
             }
 
-            // While entries arrive, their syncs suffice.
-            if std::mem::replace(&mut index, self.index()) == self.index()
-                && let Err(failure) = self.disk().flush().await
-            {
+            let result = if std::mem::replace(&mut index, self.index()) == self.index() {
+                // While entries arrive, their syncs suffice.
+                self.disk().flush().await
+            } else {
+                self.drop_transfer().await
+            };
+            if let Err(failure) = result {
                 return failure;
             }
         }
@@ -109,7 +111,7 @@ impl RunningCopy {
         let (trust, outdated_by) = (self.transport.trust(), self.transport.outdated_by());
         let (doubt, cause) = match (trust, outdated_by) {
             _ if self.disk().doubt() == Some(Doubt::Diverged) => return Ok(()),
-            (Trust::Doubted(Doubt::Diverged), _) => (Doubt::Diverged, trust.problem()),
+            (Trust::Diverged, _) => (Doubt::Diverged, trust.problem()),
             (_, Some(_)) => (
                 Doubt::Restored,
                 Some("its file is older than what it has confirmed"),
@@ -140,7 +142,7 @@ impl RunningCopy {
     }
 
     fn last_to_drop(&self) -> Option<u64> {
-        let quota = self.summary.borrow().totals.settings.as_ref()?.bytes_max;
+        let space = Some(self.summary.borrow().space()).filter(|it| it.quota > 0)?;
         let metrics = self.raft.metrics().borrow_watched().clone();
         let applied = metrics.purged.map_or(0, |purged| purged.index + 1)..=self.index();
 
@@ -159,7 +161,7 @@ impl RunningCopy {
             .map(|(_, matched)| matched.map_or(0, |last| last.index))
             .min();
 
-        last_to_drop(&applied, self.log.bytes(), quota, slowest)
+        space.last_to_drop(&applied, self.log.bytes(), slowest)
     }
 
     #[expect(clippy::infinite_loop, reason = "its caller cancels it")]

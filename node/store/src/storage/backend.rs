@@ -1,10 +1,13 @@
-//! Lets redb use a backend whose type only the environment knows, and keeps an export from
-//! changing it.
+//! Lets redb use a backend whose type only the environment knows, spreads a checkpoint's
+//! syncs, and keeps an export from changing the file.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     ops::{Bound, Range},
-    sync::Mutex,
+    sync::{
+        Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
 use redb::{BackendError, StorageBackend};
@@ -12,11 +15,17 @@ use redb::{BackendError, StorageBackend};
 use crate::environment::lock;
 
 const BLOCK_BYTES: u16 = 4 << 10;
+/// A file is synced after so many bytes. The journal's next sync may have to wait for them.
+const UNSYNCED_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Debug)]
-pub(super) struct Boxed(Box<dyn StorageBackend>, Option<Mutex<Changes>>);
+pub(super) struct Boxed {
+    file: Box<dyn StorageBackend>,
+    changes: Option<Mutex<Changes>>,
+    unsynced_bytes: AtomicUsize,
+}
 
-/// What a file would be after its writes. Bounded by what the replay of one journal changes.
+/// What a file would be after its writes. Bounded by what redb changes when it opens one.
 #[derive(Debug)]
 struct Changes {
     length: u64,
@@ -26,7 +35,11 @@ struct Changes {
 
 impl Boxed {
     pub(super) const fn new(file: Box<dyn StorageBackend>) -> Self {
-        Self(file, None)
+        Self {
+            file,
+            changes: None,
+            unsynced_bytes: AtomicUsize::new(0),
+        }
     }
 
     /// Keeps all writes in memory, so the disk may be full, and a damaged file stays as it is.
@@ -35,18 +48,21 @@ impl Boxed {
             length: file.len()?,
             blocks: BTreeMap::new(),
         };
-        Ok(Self(file, Some(changes.into())))
+        Ok(Self {
+            changes: Some(changes.into()),
+            ..Self::new(file)
+        })
     }
 
     /// Zeros stand for what is beyond the end.
     fn read_stored(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        let left = usize::try_from(self.0.len()?.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let left = usize::try_from(self.file.len()?.saturating_sub(offset)).unwrap_or(usize::MAX);
         let (stored, beyond) = out.split_at_mut(left.min(out.len()));
         beyond.fill(0);
         if stored.is_empty() {
             Ok(())
         } else {
-            self.0.read(offset, stored)
+            self.file.read(offset, stored)
         }
     }
 }
@@ -71,12 +87,12 @@ fn blocks_of(
 
 impl StorageBackend for Boxed {
     fn len(&self) -> Result<u64, BackendError> {
-        (self.1.as_ref()).map_or_else(|| self.0.len(), |changes| Ok(lock(changes).length))
+        (self.changes.as_ref()).map_or_else(|| self.file.len(), |changes| Ok(lock(changes).length))
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        let Some(changes) = self.1.as_ref().map(lock) else {
-            return self.0.read(offset, out);
+        let Some(changes) = self.changes.as_ref().map(lock) else {
+            return self.file.read(offset, out);
         };
         self.read_stored(offset, out)?;
         for (block, within, part) in blocks_of(offset, out.len()) {
@@ -88,24 +104,28 @@ impl StorageBackend for Boxed {
     }
 
     fn set_len(&self, len: u64) -> Result<(), BackendError> {
-        let Some(mut changes) = self.1.as_ref().map(lock) else {
-            return self.0.set_len(len);
+        let Some(mut changes) = self.changes.as_ref().map(lock) else {
+            return self.file.set_len(len);
         };
         changes.length = len;
         Ok(())
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
-        if self.1.is_some() {
+        if self.changes.is_some() {
             Ok(())
         } else {
-            self.0.sync_data()
+            self.unsynced_bytes.store(0, Ordering::Relaxed);
+            self.file.sync_data()
         }
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        let Some(mut changes) = self.1.as_ref().map(lock) else {
-            return self.0.write(offset, data);
+        let Some(mut changes) = self.changes.as_ref().map(lock) else {
+            if self.unsynced_bytes.fetch_add(data.len(), Ordering::Relaxed) > UNSYNCED_BYTES_MAX {
+                self.sync_data()?;
+            }
+            return self.file.write(offset, data);
         };
         for (block, within, part) in blocks_of(offset, data.len()) {
             let bytes = match changes.blocks.entry(block) {
@@ -122,11 +142,11 @@ impl StorageBackend for Boxed {
     }
 
     fn close(&self) -> Result<(), BackendError> {
-        self.0.close()
+        self.file.close()
     }
 
     fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
-        self.0.try_lock_range(start, end)
+        self.file.try_lock_range(start, end)
     }
 
     fn try_lock_shared_range(
@@ -134,22 +154,22 @@ impl StorageBackend for Boxed {
         start: Bound<u64>,
         end: Bound<u64>,
     ) -> Result<bool, BackendError> {
-        self.0.try_lock_shared_range(start, end)
+        self.file.try_lock_shared_range(start, end)
     }
 
     fn lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
-        self.0.lock_range(start, end)
+        self.file.lock_range(start, end)
     }
 
     fn lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
-        self.0.lock_shared_range(start, end)
+        self.file.lock_shared_range(start, end)
     }
 
     fn unlock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
-        self.0.unlock_range(start, end)
+        self.file.unlock_range(start, end)
     }
 
     fn query_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
-        self.0.query_lock_range(start, end)
+        self.file.query_lock_range(start, end)
     }
 }

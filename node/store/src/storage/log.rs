@@ -1,107 +1,90 @@
-//! The vote and the log, as openraft needs them.
+//! The vote and the log, as openraft needs them. Only the entries of a member that is behind are
+//! read from the disk.
 
 use std::{
-    fmt::Debug,
+    fmt::{self, Debug},
     io,
-    ops::{Bound, RangeBounds},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    ops::{Bound, Range, RangeBounds},
+    sync::{Arc, Mutex},
 };
 
 use openraft::{
     LogState, RaftLogReader,
     storage::{IOFlushed, RaftLogStorage},
 };
-use redb::{ReadableTable, ReadableTableMetadata, WriteTransaction};
+use redb::ReadableTable;
 
-use super::{Commit, Disk, JournalRecord, LOCAL, LOG, decode, get, io_error, put};
-use crate::raft::{Entry, EntryForm, LogId, LogIdForm, Types, Vote, VoteForm};
+use super::{Disk, JournalRecord, LOG, decode, duplicate, io_error};
+use crate::{
+    environment::lock,
+    raft::{Entry, EntryForm, LogId, Types, Vote},
+};
 
 /// Bytes of the entries in one message, unless the first is larger. 0.4 s at 5 Mbit/s.
-const BATCH_BYTES_MAX: usize = 256 << 10;
-
-const VOTE_ROW: &[u8] = b"vote";
-pub(super) const PURGED_ROW: &[u8] = b"purged";
+const BATCH_BYTES_MAX: u64 = 256 << 10;
 
 /// The log of one copy. Cheap to clone.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Log {
     disk: Arc<Disk>,
-    bytes: Arc<AtomicU64>,
+    /// The appends that share the next sync. `None` while no job syncs.
+    waiting: Arc<Mutex<Option<Vec<IOFlushed<Types>>>>>,
 }
 
 impl Log {
-    pub(crate) async fn open(disk: &Arc<Disk>) -> io::Result<Self> {
-        let bytes = disk.run(|disk| {
-            let log = disk.begin_read()?.open_table(LOG).map_err(io_error)?;
-            Ok(log.stats().map_err(io_error)?.stored_bytes())
-        });
-
-        Ok(Self {
-            bytes: Arc::new(bytes.await?.into()),
+    pub(crate) fn new(disk: &Arc<Disk>) -> Self {
+        Self {
             disk: Arc::clone(disk),
-        })
+            waiting: Arc::default(),
+        }
     }
 
     /// The size of all entries.
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed)
+        lock(&self.disk.log).bytes()
     }
 
-    async fn read(&self, range: impl RangeBounds<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
-        let start = range.start_bound().map(|index| index.to_be_bytes());
-        let end = range.end_bound().map(|index| index.to_be_bytes());
-
-        let entries = self.disk.run(move |disk| {
-            let log = disk.begin_read()?.open_table(LOG).map_err(io_error)?;
-            let mut entries = Vec::new();
-            let mut bytes = 0;
-
-            for stored in log.range((slice(&start), slice(&end))).map_err(io_error)? {
-                let (row, sealed) = stored.map_err(io_error)?;
-                bytes += sealed.value().len();
-                if bytes > bytes_max && !entries.is_empty() {
-                    break;
-                }
-                entries.push(decode::<EntryForm>(row.value(), sealed.value())?.try_into()?);
-            }
-            Ok(entries)
-        });
-        entries.await
+    pub(crate) fn vote(&self) -> Option<Vote> {
+        lock(&self.disk.log).vote.map(Vote::from)
     }
 
-    /// Removes the entries in `range`, and records `purged`.
-    async fn remove(
-        &self,
-        range: (Bound<u64>, Bound<u64>),
-        purged: Option<LogId>,
-    ) -> io::Result<()> {
-        let (start, end) = (range.0.map(u64::to_be_bytes), range.1.map(u64::to_be_bytes));
-        let remove = move |writing: &WriteTransaction| {
-            let mut bytes = 0;
-            let mut log = writing.open_table(LOG).map_err(io_error)?;
-            let removed = log.retain_in((slice(&start), slice(&end)), |row, sealed| {
-                bytes += (row.len() + sealed.len()) as u64;
-                false
-            });
-            removed.map_err(io_error)?;
+    pub(crate) fn last(&self) -> Option<LogId> {
+        lock(&self.disk.log).last.map(LogId::from)
+    }
 
-            if let Some(purged) = purged {
-                let mut local = writing.open_table(LOCAL).map_err(io_error)?;
-                put(&mut local, PURGED_ROW, &LogIdForm::from(purged))?;
-            }
-            Ok(bytes)
+    async fn read(&self, indices: Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
+        let recent = {
+            let log = lock(&self.disk.log);
+            let is_recent = log.stored(&indices).is_empty();
+            is_recent.then(|| within(log.recent(&indices).cloned().map(Ok), bytes_max))
         };
+        match recent {
+            Some(entries) => entries,
+            None => (self.disk.run(move |disk| read(disk, &indices, bytes_max))).await,
+        }
+    }
 
-        let bytes = self
-            .disk
-            .run(move |disk| disk.transact(Commit::Synced, remove));
-        let bytes = bytes.await?;
-        self.bytes
-            .fetch_sub(bytes.min(self.bytes()), Ordering::Relaxed);
-        Ok(())
+    /// Syncs until no append waits.
+    fn sync_appends(&self) {
+        loop {
+            let mut waiting = lock(&self.waiting);
+            waiting.take_if(|appends| appends.is_empty());
+            let Some(appends) = waiting.as_mut().map(std::mem::take) else {
+                return;
+            };
+            drop(waiting);
+
+            let result = self.disk.sync().inspect_err(|error| self.disk.fail(error));
+            for append in appends {
+                append.io_completed(result.as_ref().map_err(duplicate).copied());
+            }
+        }
+    }
+}
+
+impl Debug for Log {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the log of {:?}", self.disk)
     }
 }
 
@@ -110,7 +93,17 @@ impl RaftLogReader<Types> for Log {
         &mut self,
         range: R,
     ) -> io::Result<Vec<Entry>> {
-        self.read(range, usize::MAX).await
+        let start = match range.start_bound() {
+            Bound::Included(&index) => index,
+            Bound::Excluded(&index) => index.saturating_add(1),
+            Bound::Unbounded => 0,
+        };
+        let end = match range.end_bound() {
+            Bound::Included(&index) => index.saturating_add(1),
+            Bound::Excluded(&index) => index,
+            Bound::Unbounded => u64::MAX,
+        };
+        self.read(start..end, u64::MAX).await
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
@@ -118,11 +111,7 @@ impl RaftLogReader<Types> for Log {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        let vote = self.disk.run(|disk| {
-            let local = disk.begin_read()?.open_table(LOCAL).map_err(io_error)?;
-            get::<VoteForm>(&local, VOTE_ROW)
-        });
-        Ok(vote.await?.map(Vote::from))
+        Ok(self.vote())
     }
 }
 
@@ -130,26 +119,11 @@ impl RaftLogStorage<Types> for Log {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
-        let state = self.disk.run(|disk| {
-            let reading = disk.begin_read()?;
-            let local = reading.open_table(LOCAL).map_err(io_error)?;
-            let purged = get::<LogIdForm>(&local, PURGED_ROW)?.map(LogId::from);
-
-            let log = reading.open_table(LOG).map_err(io_error)?;
-            let last = match log.last().map_err(io_error)? {
-                Some((row, sealed)) => {
-                    let entry: EntryForm = decode(row.value(), sealed.value())?;
-                    Some(Entry::try_from(entry)?.log_id)
-                }
-                None => purged,
-            };
-
-            Ok(LogState {
-                last_purged_log_id: purged,
-                last_log_id: last,
-            })
-        });
-        state.await
+        let log = lock(&self.disk.log);
+        Ok(LogState {
+            last_purged_log_id: log.purged.map(LogId::from),
+            last_log_id: log.last.map(LogId::from),
+        })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -157,74 +131,76 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let vote = VoteForm::from(*vote);
-        let save = move |writing: &WriteTransaction| {
-            let mut local = writing.open_table(LOCAL).map_err(io_error)?;
-            put(&mut local, VOTE_ROW, &vote).map(drop)
-        };
-
-        let saved = self
-            .disk
-            .run(move |disk| disk.transact(Commit::Synced, save));
-        saved.await
+        lock(&self.disk.log).record(JournalRecord::Vote((*vote).into()));
+        self.disk.run(Disk::sync).await
     }
 
-    /// Returns before the sync, so that the followers write meanwhile.
+    /// Returns before the write, so that the followers write meanwhile.
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
-        let entries: Vec<EntryForm> = entries.into_iter().map(Into::into).collect();
-        let bytes = self.disk.run(move |disk| {
-            let record = JournalRecord::Entries(entries.clone());
-            disk.transact(Commit::Journaled(record), |writing| {
-                insert(writing, &entries)
-            })
-        });
-        self.bytes.fetch_add(bytes.await?, Ordering::Relaxed);
+        let entries = entries.into_iter().map(Into::into).collect();
+        lock(&self.disk.log).record(JournalRecord::Entries(entries));
 
-        let disk = Arc::clone(&self.disk);
-        tokio::spawn(async move { callback.io_completed(disk.flush().await) });
+        let mut waiting = lock(&self.waiting);
+        let is_idle = waiting.is_none();
+        waiting.get_or_insert_default().push(callback);
+        drop(waiting);
+
+        if is_idle {
+            let log = self.clone();
+            self.disk.spawn(move |_| {
+                log.sync_appends();
+                Ok(())
+            });
+        }
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        let start = last.map_or(Bound::Unbounded, |last| Bound::Excluded(last.index));
-        self.remove((start, Bound::Unbounded), None).await
+        lock(&self.disk.log).record(JournalRecord::Truncated(last.map(Into::into)));
+        Ok(())
     }
 
     async fn purge(&mut self, last: LogId) -> io::Result<()> {
-        let range = (Bound::Unbounded, Bound::Included(last.index));
-        self.remove(range, Some(last)).await
+        lock(&self.disk.log).record(JournalRecord::Purged(last.into()));
+        Ok(())
     }
 }
 
-/// Returns the size of the entries.
-pub(super) fn insert(writing: &WriteTransaction, entries: &[EntryForm]) -> io::Result<u64> {
-    let mut log = writing.open_table(LOG).map_err(io_error)?;
-    let mut bytes = 0;
+/// The first entries among `indices`. Blocks.
+pub(super) fn read(disk: &Disk, indices: &Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
+    // A checkpoint may move these into the database meanwhile.
+    let log = lock(&disk.log);
+    let (stored, recent) = (log.stored(indices), log.recent(indices));
+    let recent: Vec<_> = recent.cloned().map(Ok).collect();
+    drop(log);
+
+    let table = disk.begin_read()?.open_table(LOG).map_err(io_error)?;
+    let [start, end] = [stored.start, stored.end.max(stored.start)].map(u64::to_be_bytes);
+    let rows = table.range(&start[..]..&end[..]).map_err(io_error)?;
+    let stored = rows.map(|stored| {
+        let (row, sealed) = stored.map_err(io_error)?;
+        decode(row.value(), sealed.value())
+    });
+    within(stored.chain(recent), bytes_max)
+}
+
+/// The first of `entries` that fit into `bytes_max`, and at least one.
+fn within(
+    entries: impl Iterator<Item = io::Result<EntryForm>>,
+    bytes_max: u64,
+) -> io::Result<Vec<Entry>> {
+    let (mut taken, mut bytes) = (Vec::new(), 0);
     for entry in entries {
-        let row = entry.index().to_be_bytes();
-        bytes += row.len() + put(&mut log, &row, entry)?;
+        let entry = entry?;
+        bytes += u64::from(entry.size());
+        if bytes > bytes_max && !taken.is_empty() {
+            break;
+        }
+        taken.push(entry.try_into()?);
     }
-    Ok(bytes as u64)
-}
-
-/// Forgets that the stored vote has won. A restored leader would otherwise go on at once, and
-/// give new entries the ids of those that it has lost.
-pub(super) fn withdraw_lead(writing: &WriteTransaction) -> io::Result<()> {
-    let mut local = writing.open_table(LOCAL).map_err(io_error)?;
-    if let Some(vote) = get::<VoteForm>(&local, VOTE_ROW)? {
-        let vote = Vote {
-            committed: false,
-            ..vote.into()
-        };
-        put(&mut local, VOTE_ROW, &VoteForm::from(vote))?;
-    }
-    Ok(())
-}
-
-fn slice(bound: &Bound<[u8; 8]>) -> Bound<&[u8]> {
-    bound.as_ref().map(|row| &row[..])
+    Ok(taken)
 }

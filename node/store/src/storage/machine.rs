@@ -1,4 +1,4 @@
-//! Applies committed entries to the rows, and replaces them with a snapshot.
+//! The rows and their snapshots, as openraft needs them.
 //!
 //! The rows are their own snapshot, so building one only begins a [`Scan`].
 
@@ -10,35 +10,28 @@ use std::{
 
 use futures::{Stream, StreamExt};
 use openraft::{
-    EntryPayload, RaftSnapshotBuilder, StoredMembership,
+    RaftSnapshotBuilder, StoredMembership,
     storage::{EntryResponder, RaftStateMachine},
     type_config::alias::{SnapshotOf, StoredMembershipOf},
 };
-use opus_core::codec;
-use redb::{ReadableTable, WriteTransaction};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::{
-    Commit, Disk, INCOMING, JournalRecord, LOG, PAGE_ROWS_MAX, ROWS, ReadView, Row, Scan, Scans,
-    damaged, get, io_error, log, put, seal,
-    view::{pack, stored_value, value_length},
-};
+use super::{Disk, INCOMING, PAGE_ROWS_MAX, Row, Scan, apply::apply, io_error};
 use crate::{
-    command::{Command, OUTCOME_WINDOW, StoreTotals, Write, WriteId, WriteOutcome, decide},
+    command::{StoreTotals, WriteOutcome},
     environment::lock,
-    key::{EntryKey, OUTCOME_ROW, RowRange, SECRET_ROW, SUMMARY_ROW},
-    raft::{Entry, EntryForm, LogId, LogIdForm, MembershipForm, SnapshotMeta, Types},
-    wire,
+    key::RowRange,
+    raft::{Entry, LogId, LogIdForm, MembershipForm, SnapshotMeta, Types},
+    space::Space,
 };
 
-/// Entries of one transaction.
+/// Entries for which readers wait at a time.
 const BATCH_MAX: usize = 256;
 /// The entries for which another copy's digest can be compared.
 const DIGESTS_MAX: usize = 1_024;
 
 type Snapshot = SnapshotOf<Types, SnapshotRows>;
-type Table<'a> = redb::Table<'a, &'static [u8], &'static [u8]>;
 
 /// The state machine of one copy. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -47,13 +40,6 @@ pub(crate) struct Machine {
     summary: watch::Sender<Summary>,
     /// The latest applied indices, each with its [`Summary::digest`].
     digests: Arc<Mutex<VecDeque<(u64, u64)>>>,
-}
-
-/// The rows during a change.
-struct ChangedRows<'a> {
-    table: Table<'a>,
-    scans: &'a Scans,
-    summary: Summary,
 }
 
 /// The state of the rows as a whole.
@@ -65,6 +51,9 @@ pub(crate) struct Summary {
     /// The sum of the checksums of all keys and secrets, which cover their revisions.
     #[serde(default)]
     pub(crate) digest: u64,
+    /// The first entries of the latest leaders. They show another history when the log is gone.
+    #[serde(default)]
+    pub(crate) terms: VecDeque<LogIdForm>,
 }
 
 /// Where the rows of a snapshot are.
@@ -72,13 +61,20 @@ pub(crate) struct Summary {
 pub(crate) enum SnapshotRows {
     Scan(Arc<Scan>),
     /// They have passed [`Machine::receive`].
-    Received,
+    Received(Box<Summary>),
 }
 
 impl Summary {
     /// The index of the last applied entry.
     pub(crate) fn index(&self) -> u64 {
         self.applied.map_or(0, LogIdForm::index)
+    }
+
+    pub(crate) fn space(&self) -> Space {
+        Space {
+            quota: self.totals.settings.as_ref().map_or(0, |it| it.bytes_max),
+            used: self.totals.bytes,
+        }
     }
 
     pub(crate) fn meta(&self) -> io::Result<SnapshotMeta> {
@@ -97,7 +93,7 @@ impl Summary {
 impl Machine {
     pub(crate) async fn open(disk: &Arc<Disk>) -> io::Result<Self> {
         Ok(Self {
-            summary: watch::Sender::new(disk.run(ReadView::open).await?.summary),
+            summary: watch::Sender::new(disk.run(|disk| Ok(disk.summary())).await?),
             disk: Arc::clone(disk),
             digests: Arc::default(),
         })
@@ -121,7 +117,7 @@ impl Machine {
 
     /// Stores a page of a snapshot. The first one discards those of an earlier attempt.
     pub(crate) async fn receive(&self, is_first: bool, page: Vec<Row>) -> io::Result<()> {
-        let store = move |writing: &WriteTransaction| {
+        let store = move |writing: &redb::WriteTransaction| {
             if is_first {
                 writing.delete_table(INCOMING).map_err(io_error)?;
             }
@@ -133,94 +129,23 @@ impl Machine {
             Ok(())
         };
 
-        let stored = self.disk.run(|disk| disk.transact(Commit::Synced, store));
-        stored.await
+        self.disk.run(|disk| disk.change(store)).await
     }
 
     async fn apply_batch(&self, entries: Vec<Entry>) -> io::Result<Vec<Option<WriteOutcome>>> {
-        let summary = self.summary.borrow().clone();
-        let last = entries.last().map_or(0, |entry| entry.log_id.index);
-        let applied = self.disk.run(move |disk| {
-            disk.transact(Commit::Journaled(JournalRecord::Applied(last)), |writing| {
-                let mut rows = ChangedRows::open(writing, &disk.scans, summary)?;
-                let (mut outcomes, mut digests) = (Vec::new(), Vec::new());
-                for entry in entries {
-                    outcomes.push(apply_entry(&mut rows, entry)?);
-                    digests.push((rows.summary.index(), rows.summary.digest));
-                }
-                Ok((rows.finish()?, outcomes, digests))
-            })
+        let applied = self.disk.run(|disk| {
+            let applied = apply(disk, entries)?;
+            // The export of a process that was killed must have each acknowledged write.
+            disk.write().map(|()| (disk.summary(), applied))
         });
-        let (summary, outcomes, new) = applied.await?;
+        let (summary, applied) = applied.await?;
 
         self.summary.send_replace(summary);
         let mut digests = lock(&self.digests);
-        digests.extend(new);
+        digests.extend(applied.iter().map(|entry| (entry.index, entry.digest)));
         let surplus = digests.len().saturating_sub(DIGESTS_MAX);
         digests.drain(..surplus);
-        Ok(outcomes)
-    }
-}
-
-impl<'a> ChangedRows<'a> {
-    fn open(writing: &'a WriteTransaction, scans: &'a Scans, summary: Summary) -> io::Result<Self> {
-        Ok(Self {
-            table: writing.open_table(ROWS).map_err(io_error)?,
-            scans,
-            summary,
-        })
-    }
-
-    /// `None` removes the row.
-    fn set(&mut self, row: &[u8], sealed: Option<&[u8]>) -> io::Result<()> {
-        let earlier = match sealed {
-            Some(sealed) => self.table.insert(row, sealed),
-            None => self.table.remove(row),
-        };
-        let earlier = earlier.map_err(io_error)?;
-        let earlier = earlier.as_ref().map(redb::AccessGuard::value);
-
-        self.scans.save(row, earlier);
-        let digest = self.summary.digest.wrapping_add(digest_of(row, sealed));
-        self.summary.digest = digest.wrapping_sub(digest_of(row, earlier));
-        Ok(())
-    }
-
-    fn remove_all(&mut self, range: &RowRange) -> io::Result<()> {
-        let (scans, summary) = (self.scans, &mut self.summary);
-        let removed = self.table.retain_in(range.bounds(), |row, sealed| {
-            scans.save(row, Some(sealed));
-            summary.digest = summary.digest.wrapping_sub(digest_of(row, Some(sealed)));
-            if let Some(key) = EntryKey::from_row(row) {
-                summary
-                    .totals
-                    .replace(&key, Some(value_length(sealed)), None);
-            }
-            false
-        });
-        removed.map_err(io_error)
-    }
-
-    /// Removes the outcomes of the writes that have expired, and stores the summary.
-    fn finish(mut self) -> io::Result<Summary> {
-        if let Some(floor) = self.summary.index().checked_sub(OUTCOME_WINDOW) {
-            let first_kept = WriteId {
-                floor,
-                ..WriteId::default()
-            };
-            let (end, scans) = (first_kept.row(), self.scans);
-            let removed = self
-                .table
-                .retain_in(&[OUTCOME_ROW][..]..&end[..], |row, sealed| {
-                    scans.save(row, Some(sealed));
-                    false
-                });
-            removed.map_err(io_error)?;
-        }
-
-        let sealed = seal(&[SUMMARY_ROW], codec::encode(&self.summary));
-        self.set(&[SUMMARY_ROW], Some(&sealed))?;
-        Ok(self.summary)
+        Ok(applied.into_iter().map(|entry| entry.outcome).collect())
     }
 }
 
@@ -257,27 +182,23 @@ impl RaftStateMachine<Types> for Machine {
     }
 
     async fn install_snapshot(&mut self, _: &SnapshotMeta, rows: SnapshotRows) -> io::Result<()> {
-        if let SnapshotRows::Scan(scan) = rows {
-            let mut next = Some(bytes::Bytes::new());
-            while let Some(after) = next {
-                let is_first = after.is_empty();
-                let page = scan
-                    .page(&after, PAGE_ROWS_MAX)?
-                    .map_err(|fault| io::Error::other(fault.msg))?;
-                self.receive(is_first, page.rows).await?;
-                next = page.next;
+        let summary = match rows {
+            SnapshotRows::Received(summary) => *summary,
+            SnapshotRows::Scan(scan) => {
+                let mut next = Some(bytes::Bytes::new());
+                while let Some(after) = next {
+                    let page = scan.page(&after, PAGE_ROWS_MAX)?;
+                    let page = page.map_err(|fault| io::Error::other(fault.msg))?;
+                    self.receive(after.is_empty(), page.rows).await?;
+                    next = page.next;
+                }
+                scan.summary.clone()
             }
-        }
+        };
 
-        let view = self.disk.run(|disk| {
-            disk.transact(Commit::Synced, |writing| {
-                disk.scans.fail_all();
-                writing.delete_table(ROWS).map_err(io_error)?;
-                writing.rename_table(INCOMING, ROWS).map_err(io_error)
-            })?;
-            ReadView::open(disk)
-        });
-        self.summary.send_replace(view.await?.summary);
+        let installed = summary.clone();
+        self.disk.run(|disk| disk.install(installed)).await?;
+        self.summary.send_replace(summary);
         Ok(())
     }
 
@@ -293,117 +214,11 @@ impl RaftSnapshotBuilder<Types> for Machine {
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let scan = self
             .disk
-            .run(|disk| Scan::open(disk, RowRange::all()))
+            .run(|disk| Scan::open(disk, RowRange::replicated()))
             .await?;
         Ok(Snapshot {
             meta: scan.summary.meta()?,
             snapshot: SnapshotRows::Scan(Arc::new(scan)),
         })
     }
-}
-
-/// Repeats what the journal has recorded. The database may have some of it already.
-pub(super) fn replay(writing: &WriteTransaction, records: Vec<JournalRecord>) -> io::Result<()> {
-    let mut applied = None;
-    for record in records {
-        match record {
-            JournalRecord::Entries(entries) => drop(log::insert(writing, &entries)?),
-            JournalRecord::Applied(index) => applied = Some(index),
-        }
-    }
-
-    let (log, scans) = (writing.open_table(LOG).map_err(io_error)?, Scans::default());
-    let mut rows = ChangedRows::open(writing, &scans, Summary::default())?;
-    let Some(applied) = applied else {
-        return Ok(());
-    };
-
-    rows.summary = get(&rows.table, &[SUMMARY_ROW])?.unwrap_or_default();
-    for index in rows.summary.applied.map_or(0, |last| last.index() + 1)..=applied {
-        let entry: Option<EntryForm> = get(&log, &index.to_be_bytes())?;
-        let entry = entry.ok_or_else(|| damaged("its log lacks an applied entry"))?;
-        apply_entry(&mut rows, entry.try_into()?)?;
-    }
-    rows.finish().map(drop)
-}
-
-/// Migrates the rows of format 1.
-pub(super) fn add_digest(writing: &WriteTransaction) -> io::Result<()> {
-    let mut rows = writing.open_table(ROWS).map_err(io_error)?;
-    let Some(mut summary) = get::<Summary>(&rows, &[SUMMARY_ROW])? else {
-        return Ok(());
-    };
-
-    summary.digest = 0;
-    for stored in rows.iter().map_err(io_error)? {
-        let (row, sealed) = stored.map_err(io_error)?;
-        summary.digest =
-            (summary.digest).wrapping_add(digest_of(row.value(), Some(sealed.value())));
-    }
-    put(&mut rows, &[SUMMARY_ROW], &summary).map(drop)
-}
-
-/// A row's part of [`Summary::digest`].
-pub(super) fn digest_of(row: &[u8], sealed: Option<&[u8]>) -> u64 {
-    let checksum = sealed
-        .and_then(<[u8]>::last_chunk)
-        .filter(|_| *row >= [SECRET_ROW][..]);
-    checksum.map_or(0, |&checksum| u32::from_be_bytes(checksum).into())
-}
-
-fn apply_entry(rows: &mut ChangedRows<'_>, entry: Entry) -> io::Result<Option<WriteOutcome>> {
-    let summary = &mut rows.summary;
-    let id = LogIdForm::from(entry.log_id);
-    summary.applied = Some(id);
-
-    match entry.payload {
-        EntryPayload::Blank => {}
-        EntryPayload::Membership(members) => summary.membership = Some((id, (&members).into())),
-        EntryPayload::Normal(proposal) => match wire::decode(&proposal.0) {
-            Ok(Command::Configure(settings)) => summary.totals.configure(settings),
-            Ok(Command::Write(write)) => {
-                return apply_write(rows, &write, id.index()).map(Some);
-            }
-            Err(_) => {
-                let cause = "its log has an entry of a newer release; upgrade this node";
-                return Err(io::Error::other(cause));
-            }
-        },
-    }
-    Ok(None)
-}
-
-fn apply_write(rows: &mut ChangedRows<'_>, write: &Write, index: u64) -> io::Result<WriteOutcome> {
-    if write.id.is_expired_at(index) {
-        return Ok(WriteOutcome::Expired);
-    }
-    let outcome_row = write.id.row();
-    if let Some(earlier) = get(&rows.table, &outcome_row)? {
-        return Ok(earlier);
-    }
-
-    let outcome = match decide(write, &rows.summary.totals, |key| {
-        stored_value(&rows.table, key)
-    })? {
-        Ok(effect) => {
-            let (rev, sums) = (effect.totals.rev, effect.sums);
-            rows.summary.totals = effect.totals;
-            for (key, value) in effect.values {
-                let row = key.row();
-                rows.set(&row, value.map(|value| pack(&row, rev, &value)).as_deref())?;
-            }
-            if let Some(prefix) = write.deleted_prefix() {
-                rows.remove_all(&RowRange::of(prefix, None))?;
-            }
-            WriteOutcome::Done { rev, sums }
-        }
-        Err(fault) => WriteOutcome::Refused(fault),
-    };
-
-    // A refusal is kept too, or a late duplicate could still succeed.
-    rows.set(
-        &outcome_row,
-        Some(&seal(&outcome_row, codec::encode(&outcome))),
-    )?;
-    Ok(outcome)
 }

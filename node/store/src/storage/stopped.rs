@@ -9,13 +9,13 @@ use opus_core::NodeId;
 use opus_ipc::message::state::{StateEntry, StatePage};
 
 use super::{
-    Commit, Disk, LOCAL, PAGE_ROWS_MAX, Purpose, ROWS, Scan, Summary, damaged, export_page,
-    io_error, log::PURGED_ROW, machine::digest_of, put, view::pack,
+    Disk, JournalRecord, PAGE_ROWS_MAX, Purpose, ROWS, Scan, Summary, apply::digest_of, damaged,
+    export_page, io_error, view::pack,
 };
 use crate::{
     command::Settings,
-    environment::StoreFile,
-    key::{EntryKey, RowRange, SUMMARY_ROW},
+    environment::{StoreFile, lock},
+    key::{EntryKey, RowRange},
     raft::{CopyId, LogId, LogIdForm, MembershipForm},
 };
 
@@ -111,11 +111,10 @@ impl RestoredCopy {
     }
 
     pub fn finish(self) -> io::Result<()> {
-        self.disk.transact(Commit::Synced, |writing| {
-            let mut rows = writing.open_table(ROWS).map_err(io_error)?;
-            put(&mut rows, &[SUMMARY_ROW], &self.summary)?;
-            let mut local = writing.open_table(LOCAL).map_err(io_error)?;
-            put(&mut local, PURGED_ROW, &self.summary.applied).map(drop)
-        })
+        if let Some(first) = self.summary.applied {
+            lock(&self.disk.log).repeat(&JournalRecord::Purged(first));
+        }
+        self.disk.rows_mut().summary = self.summary;
+        self.disk.settle()
     }
 }

@@ -14,14 +14,15 @@ use opus_core::{NodeId, OverlayId};
 use tempfile::TempDir;
 
 use super::*;
-use crate::key::RowRange;
 use crate::{
-    LinkError, StoreId, StoreLane,
+    LinkError, StoreFile, StoreId, StoreLane,
     command::{Change, Command, OUTCOME_WINDOW, Settings, Write, WriteId},
-    key::EntryKey,
+    key::{EntryKey, RowRange},
     raft::{Entry, LogId, Proposal, Runtime, Types},
     wire,
 };
+
+mod model;
 
 /// A node without a network, whose tests open the files themselves.
 struct Alone;
@@ -52,6 +53,7 @@ impl Environment for Alone {
         _: NodeId,
         _: StoreLane,
         _: Bytes,
+        _: Duration,
     ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
         Box::pin(async { Err(LinkError::NotSent) })
     }
@@ -95,7 +97,7 @@ impl StoreBuilder<Types, Log, Machine, TempDir> for Alone {
     async fn build(&self) -> Result<(TempDir, Log, Machine), StorageError<Types>> {
         let dir = tempfile::tempdir().unwrap();
         let disk = open(&dir.path().join("store")).await.unwrap();
-        let log = Log::open(&disk).await.unwrap();
+        let log = Log::new(&disk);
         Ok((dir, log, Machine::open(&disk).await.unwrap()))
     }
 }
@@ -113,16 +115,27 @@ fn files_at(path: &Path) -> StoreFile {
     StoreFile::of(file, journal).unwrap()
 }
 
-async fn apply(machine: &mut Machine, index: u64, command: Bytes) -> io::Result<()> {
+fn entry_at(index: u64, command: Bytes) -> Entry {
     let leader = LeaderId {
         term: 1,
         node_id: 7,
     };
-    let entry = Entry {
+    Entry {
         log_id: LogId::new(leader, index),
         payload: EntryPayload::Normal(Proposal(command)),
-    };
-    let mut log = Log::open(&machine.disk).await?;
+    }
+}
+
+fn configure() -> Bytes {
+    wire::encode(&Command::Configure(Settings {
+        bytes_max: 1 << 20,
+        ..Settings::default()
+    }))
+}
+
+async fn apply(machine: &mut Machine, index: u64, command: Bytes) -> io::Result<()> {
+    let entry = entry_at(index, command);
+    let mut log = Log::new(&machine.disk);
     log.blocking_append([entry.clone()]).await.unwrap();
     machine
         .apply(futures::stream::iter([Ok((entry, None))]))
@@ -133,14 +146,8 @@ async fn apply(machine: &mut Machine, index: u64, command: Bytes) -> io::Result<
 async fn configured(path: &Path) -> (Arc<Disk>, Machine) {
     let disk = open(path).await.unwrap();
     let mut machine = Machine::open(&disk).await.unwrap();
-    let settings = Settings {
-        bytes_max: 1 << 20,
-        ..Settings::default()
-    };
-
     for index in [0, 1] {
-        let command = wire::encode(&Command::Configure(settings.clone()));
-        apply(&mut machine, index, command).await.unwrap();
+        apply(&mut machine, index, configure()).await.unwrap();
     }
     (disk, machine)
 }
@@ -184,15 +191,14 @@ async fn duplicate_counts_once_however_late_and_old_outcomes_go() {
             .unwrap();
     }
 
-    let view = ReadView::open(&disk).unwrap();
-    let values = view.values(&[key()]).unwrap().unwrap().values;
+    disk.settle().unwrap();
+    let values = ReadView::open(&disk).unwrap().values(&[key()]);
+    let values = values.unwrap().unwrap().values;
     assert_eq!(values[0].as_ref().unwrap().value, "1");
-    let page = Scan::open(&disk, RowRange::all()).unwrap().page(&[], 9);
-    assert_eq!(
-        page.unwrap().unwrap().rows.len(),
-        2,
-        "the summary and the key"
-    );
+    let page = Scan::open(&disk, RowRange::replicated())
+        .unwrap()
+        .page(&[], 9);
+    assert_eq!(page.unwrap().unwrap().rows.len(), 1, "only the key");
 }
 
 #[tokio::test]
@@ -204,7 +210,9 @@ async fn unknown_entry_stops_the_copy_without_condemning_its_file() {
         .await
         .unwrap_err();
     assert!(!is_damage(&disk.failure().unwrap()));
-    assert_eq!(ReadView::open(&disk).unwrap().summary.index(), 1);
+    disk.close();
+    let disk = open(&dir.path().join("store")).await.unwrap();
+    assert_eq!(disk.summary().index(), 1);
 }
 
 #[tokio::test]
@@ -214,7 +222,7 @@ async fn changed_cut_and_foreign_files_count_as_damaged() {
     let (disk, mut machine) = configured(&path).await;
     let value = Change::Set("a value to find".into());
     apply(&mut machine, 2, write(1, value)).await.unwrap();
-    disk.flush().await.unwrap();
+    disk.settle().unwrap();
     disk.close();
 
     let whole = std::fs::read(&path).unwrap();
@@ -234,13 +242,7 @@ async fn changed_cut_and_foreign_files_count_as_damaged() {
     }
 
     std::fs::write(&path, whole).unwrap();
-    assert_eq!(
-        ReadView::open(&open(&path).await.unwrap())
-            .unwrap()
-            .summary
-            .index(),
-        2
-    );
+    assert_eq!(open(&path).await.unwrap().summary().index(), 2);
 }
 
 #[test]
@@ -289,11 +291,9 @@ async fn files_of_a_crash_have_all_writes_before_a_torn_record() {
     for expected in [4, 2] {
         std::fs::copy(&live, &crashed).unwrap();
         std::fs::write(crashed.with_extension("journal"), &journal).unwrap();
-        // The second opening finds the records in the database too.
+        // An opening loses nothing.
         for _ in 0..2 {
-            let summary = ReadView::open(&open(&crashed).await.unwrap())
-                .unwrap()
-                .summary;
+            let summary = open(&crashed).await.unwrap().summary();
             assert_eq!(
                 (summary.totals.keys, summary.totals.rev),
                 (expected, expected)
@@ -334,7 +334,7 @@ async fn journal_that_has_lost_durable_records_counts_as_damaged() {
 
         let before = std::fs::read(&crashed).unwrap();
         let salvaged = Disk::open_as(0, None, files_at(&crashed), Purpose::Salvage);
-        assert!(salvaged.unwrap().is_partial());
+        assert!(salvaged.unwrap().is_partial);
         assert!(std::fs::read(&crashed).unwrap() == before);
     }
 }
@@ -353,9 +353,12 @@ async fn scan_keeps_its_revision_while_all_rows_change() {
         change(name, Some(0)).await;
     }
 
-    let (scan, mut expected) = (Scan::open(&disk, RowRange::all()).unwrap(), Vec::new());
+    let (scan, mut expected) = (
+        Scan::open(&disk, RowRange::replicated()).unwrap(),
+        Vec::new(),
+    );
     let (quiet, mut next) = (
-        Scan::open(&disk, RowRange::all()).unwrap(),
+        Scan::open(&disk, RowRange::replicated()).unwrap(),
         Some(Bytes::new()),
     );
     while let Some(after) = next {

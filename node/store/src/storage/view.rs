@@ -1,30 +1,31 @@
 //! One revision of the replicated rows, for a short read.
 
-use std::{io, sync::Arc};
+use std::{io, sync::RwLockReadGuard};
 
 use bytes::Bytes;
 use opus_ipc::message::{
     Fault,
     state::{CALL_BYTES_MAX, StateEntry, StatePage, StateValue, StateValues},
 };
-use redb::{ReadOnlyTable, ReadableTable};
 
-use super::{CHECKSUM_BYTES, Disk, ROWS, Row, Summary, damaged, get, io_error, seal, unseal};
-use crate::key::{EntryKey, RowRange, SUMMARY_ROW, check_size};
+use super::{
+    CHECKSUM_BYTES, Disk, ROWS, RecentRows, Row, StoredRows, damaged, io_error, seal, unseal,
+};
+use crate::key::{EntryKey, RowRange, check_size};
 
-/// A read transaction. Its methods block. While it exists, the file cannot reuse changed pages.
-pub(crate) struct ReadView {
-    pub(crate) summary: Summary,
-    rows: ReadOnlyTable<&'static [u8], &'static [u8]>,
+/// Its methods block. While it exists, no entry is applied.
+pub(crate) struct ReadView<'a> {
+    /// Ends first, so that a checkpoint which has the lock knows of no earlier reader.
+    pub(super) stored: StoredRows,
+    pub(super) recent: RwLockReadGuard<'a, RecentRows>,
 }
 
-impl ReadView {
-    pub(crate) fn open(disk: &Arc<Disk>) -> io::Result<Self> {
-        let rows = disk.begin_read()?.open_table(ROWS).map_err(io_error)?;
-        Ok(Self {
-            summary: get(&rows, &[SUMMARY_ROW])?.unwrap_or_default(),
-            rows,
-        })
+impl<'a> ReadView<'a> {
+    pub(crate) fn open(disk: &'a Disk) -> io::Result<Self> {
+        let recent = disk.rows();
+        recent.require_whole()?;
+        let stored = disk.begin_read()?.open_table(ROWS).map_err(io_error)?;
+        Ok(Self { stored, recent })
     }
 
     /// The inner error is `too_large`.
@@ -33,25 +34,27 @@ impl ReadView {
         let mut bytes = 0;
 
         for key in keys {
-            let value = stored_value(&self.rows, key)?;
+            let value = stored_value(&self.recent, &self.stored, key)?;
             bytes += value.as_ref().map_or(0, |value| value.value.len());
             if let Err(fault) = check_size("the bytes of a result", bytes, CALL_BYTES_MAX) {
                 return Ok(Err(fault));
             }
             values.push(value);
         }
-        Ok(Ok(StateValues::new(self.summary.totals.rev, values)))
+        Ok(Ok(StateValues::new(self.recent.summary.totals.rev, values)))
     }
 
     pub(crate) fn secrets(&self) -> io::Result<Vec<(String, Bytes)>> {
         let range = RowRange::of(&EntryKey::secret(String::new()), None);
-        let secrets = self.rows.range(range.bounds()).map_err(io_error)?;
-        let secrets = secrets.map(|stored| {
-            let (row, sealed) = stored.map_err(io_error)?;
-            let secret = unpack(row.value(), sealed.value())?;
-            Ok((key_of(row.value())?.name, secret.value))
-        });
-        secrets.collect()
+        let secret =
+            |row: &[u8], sealed: &[u8]| Ok((key_of(row)?.name, unpack(row, sealed)?.value));
+        let mut secrets = Vec::new();
+        self.recent
+            .visit(&self.stored, None, &range, |row, sealed| {
+                secrets.push(secret(row, sealed));
+                true
+            })?;
+        secrets.into_iter().collect()
     }
 }
 
@@ -71,14 +74,13 @@ pub(crate) fn export_page(rows: &[Row]) -> StatePage {
 }
 
 pub(super) fn stored_value(
-    rows: &impl ReadableTable<&'static [u8], &'static [u8]>,
+    recent: &RecentRows,
+    stored: &StoredRows,
     key: &EntryKey,
 ) -> io::Result<Option<StateValue>> {
     let row = key.row();
-    let sealed = rows.get(&row[..]).map_err(io_error)?;
-    sealed
-        .map(|sealed| unpack(&row, sealed.value()))
-        .transpose()
+    let value = |sealed: Option<&[u8]>| sealed.map(|sealed| unpack(&row, sealed)).transpose();
+    recent.with_row(stored, &row, value)?
 }
 
 pub(super) fn pack(row: &[u8], rev: u64, value: &[u8]) -> Vec<u8> {

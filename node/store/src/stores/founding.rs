@@ -155,7 +155,7 @@ impl Stores {
         let ask = &Ask::Join(permit, Box::new(staged));
         let join = async |host: NodeId| {
             let reply = if host == self.env.me() {
-                self.host(store)?.standing().await.map(Answer::Standing)
+                Ok(Answer::Standing(self.host(store)?.standing().await))
             } else {
                 request(&*self.env, store, host, StoreLane::Calls, ask).await
             };
@@ -207,7 +207,7 @@ impl Stores {
 
         state.wait_for(|state| !state.is_starting()).await.ok();
         self.env.admit_founded(store, app.table.bytes_max);
-        self.host(store)?.standing().await.map(Answer::Standing)
+        Ok(Answer::Standing(self.host(store)?.standing().await))
     }
 
     fn keep_founded(&self, store: StoreId, table: &StateTable) {

@@ -157,6 +157,7 @@ fn raft_asks() -> [RaftAsk; 4] {
         membership: Some((log_id(2).into(), (&membership).into())),
         totals: totals(),
         digest: 3,
+        terms: [log_id(1).into()].into(),
     };
 
     let payloads = [
@@ -185,7 +186,8 @@ fn raft_asks() -> [RaftAsk; 4] {
             transfer: 1,
             number: 2,
             rows: vec![("row".into(), "value".into())],
-            summary: Some(summary.into()),
+            summary: summary.into(),
+            is_last: true,
         },
     ]
 }

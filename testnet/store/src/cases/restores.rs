@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use opus_ipc::message::state::StateEntry;
 use tokio::time::sleep;
 
-use super::{HOSTS, MINUTE, QUOTA, follower, local_value};
+use super::{HOSTS, MINUTE, QUOTA, follower, local_value, set_many};
 use crate::{StoreWorld, run};
 
 #[test]
@@ -114,6 +114,28 @@ fn copies_that_differ_all_stop_and_keep_their_data() {
         }
         assert_eq!(local_value(&world, leader, "n").await.unwrap(), "5");
         assert_eq!(local_value(&world, stale, "n").await.unwrap(), "100");
+    });
+}
+
+#[test]
+fn snapshot_of_another_history_replaces_no_copy() {
+    run(1, 4, async |world| {
+        let [leader, stale] = roll_back_beside_a_stale_host(&world, false).await;
+        assert_eq!(world.add(stale, "n", 100).await, Ok(100));
+        for _ in 0..50 {
+            set_many(&world, 0..1, 250_000).await;
+        }
+        sleep(Duration::from_secs(5)).await;
+        for host in HOSTS {
+            world.crash(host);
+            world.start(host);
+        }
+        world.heal();
+        sleep(MINUTE).await;
+
+        let fault = world.get(stale, "n").await.unwrap_err();
+        assert!(fault.msg.contains("the copies differ"), "{fault:?}");
+        assert_eq!(local_value(&world, leader, "n").await.unwrap(), "5");
     });
 }
 

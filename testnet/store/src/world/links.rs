@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use opus_core::NodeId;
 use opus_store::{LinkError, ReadTurns, StoreLane};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{StoreWorld, lock, peer};
 
@@ -59,6 +59,7 @@ impl StoreWorld {
         to: NodeId,
         lane: StoreLane,
         request: Bytes,
+        patience: Duration,
     ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
         let to = (0..self.node_count()).find(|&node| peer(node).0 == to);
         let Some((to, stores)) = to.and_then(|to| Some((to, self.stores(to)?))) else {
@@ -77,10 +78,11 @@ impl StoreWorld {
             Some(reply)
         }));
         Box::pin(async move {
-            if let Ok(Some(Some(reply))) = exchange.await {
-                return Ok(reply);
+            match timeout(patience, exchange).await {
+                Ok(Ok(Some(Some(reply)))) => return Ok(reply),
+                Ok(_) => sleep(LINK_TIMEOUT).await,
+                Err(_) => {}
             }
-            sleep(LINK_TIMEOUT).await;
             Err(LinkError::Lost)
         })
     }

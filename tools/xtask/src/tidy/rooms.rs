@@ -154,7 +154,7 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-lab", "testnet/lab", Kind::Network,
         "api apps chaos core dicast fetch harness ipc market model net overlay probe relay runtime \
          config member samples site swarm transport"),
-    room("opus-store-lab", "testnet/store", Kind::Plain, "apps core ipc store"),
+    room("opus-store-lab", "testnet/store", Kind::Plain, "apps core harness ipc store"),
     room("opus-report", "testnet/report", Kind::Network, "lab model"),
     room("opus-demo", "testnet/demo", Kind::Network,
         "apps config content core ipc lab model net report runtime samples"),
