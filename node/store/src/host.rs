@@ -128,16 +128,32 @@ impl RunningCopy {
             .request(leader, StoreLane::Calls, &Ask::Propose(writes));
         let written = async {
             let answer = reply.await?;
-            // Such a copy answers reads when it is cut off, and they must show its node's writes.
-            let is_lax = self
-                .app()
-                .is_some_and(|app| app.table.staleness_ms.is_none());
-            if is_lax && let Answer::Written(index, _) = answer {
+            if let Answer::Written(index, _) = answer
+                && self.is_lax()
+            {
                 self.await_applied(index).await;
             }
             Ok(answer)
         };
         self.under_one_leader(written).await
+    }
+
+    /// [`Self::propose`] for another member.
+    pub(crate) async fn propose_for_member(&self, writes: Vec<Write>) -> Reply {
+        let answer = self.propose(writes).await?;
+        if let Answer::Written(index, _) = answer
+            && self.is_lax()
+        {
+            self.transport.hurry(index);
+        }
+        Ok(answer)
+    }
+
+    /// [`Self::read_index`] for another member, which then waits for that entry.
+    pub(crate) async fn read_index_for_member(&self) -> Reply {
+        let index = self.read_index().await?;
+        self.transport.hurry(index);
+        Ok(Answer::Index(index))
     }
 
     /// Appends writes in their order, if this copy leads.
@@ -175,7 +191,7 @@ impl RunningCopy {
         self.await_fresh(age, after).await?;
 
         let _turn = turns.acquire().await.map_err(unavailable)?;
-        let answer = self.disk().run(move |disk| {
+        let answer = self.disk().read(move |disk| {
             let view = ReadView::open(disk)?;
             Ok(match query {
                 Query::Values(keys) => {
@@ -264,6 +280,13 @@ impl RunningCopy {
 
     fn app(&self) -> Option<Arc<StoreApp>> {
         self.app.borrow().clone()
+    }
+
+    /// Whether a copy answers reads when it is cut off. It then applies its node's writes before it
+    /// acknowledges them.
+    fn is_lax(&self) -> bool {
+        self.app()
+            .is_some_and(|app| app.table.staleness_ms.is_none())
     }
 
     fn require_trust(&self) -> Result<(), Fault> {

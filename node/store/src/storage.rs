@@ -14,6 +14,7 @@ use std::{
     },
 };
 
+use openraft::storage::IOFlushed;
 use opus_core::codec;
 use redb::{
     CompactionMode, Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable,
@@ -22,6 +23,7 @@ use redb::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use self::{
+    batch::Batches,
     checkpoint::Checkpoint,
     journal::{Journal, JournalEnd, JournalRecord, JournalStart},
     layers::{RecentRows, RowLayer, StoredRows},
@@ -37,12 +39,13 @@ pub(crate) use self::{
 };
 use crate::{
     environment::{Environment, blocking, catching, lock},
-    raft::CopyId,
+    raft::{CopyId, Types},
     trust::Doubt,
 };
 
 mod apply;
 mod backend;
+mod batch;
 mod checkpoint;
 mod journal;
 mod layers;
@@ -61,6 +64,7 @@ const FORMAT: u32 = 2;
 /// redb verifies pages only when it opens a file, so each row has a checksum of its own.
 const CHECKSUM_BYTES: usize = 4;
 
+type ShortRead = Box<dyn FnOnce(&Disk) + Send>;
 type Table<'a> = redb::Table<'a, &'static [u8], &'static [u8]>;
 type Rows = TableDefinition<'static, &'static [u8], &'static [u8]>;
 
@@ -88,6 +92,9 @@ pub(crate) struct Disk {
     /// The checkpoint that has begun. Locked while it is saved.
     unfinished: Mutex<Option<Checkpoint>>,
     scans: Scans,
+    /// Those of a batch share a sync.
+    appends: Batches<IOFlushed<Types>>,
+    reads: Batches<ShortRead>,
     /// Whether a salvaged file lacks its latest writes.
     pub(crate) is_partial: bool,
     /// Each checkpoint stores it.
@@ -179,6 +186,24 @@ impl Disk {
         let disk = Arc::clone(self);
         let env = self.env.as_deref().ok_or_else(closed)?;
         let result = blocking(env, move || job(&disk)).await;
+        result.inspect_err(|error| self.fail(error))
+    }
+
+    /// Like [`Self::run`], for a job that is too short to need a thread of its own.
+    pub(crate) async fn read<T: Send + 'static>(
+        self: &Arc<Self>,
+        job: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let (sender, result) = tokio::sync::oneshot::channel();
+        let read = |disk: &Self| drop(sender.send(catching(|| job(disk))));
+        if self.reads.push(Box::new(read)) {
+            self.spawn(|disk| {
+                let reads = std::iter::from_fn(|| disk.reads.take()).flatten();
+                reads.for_each(|read| read(disk));
+                Ok(())
+            });
+        }
+        let result = result.await.map_err(io::Error::other)?;
         result.inspect_err(|error| self.fail(error))
     }
 

@@ -248,13 +248,13 @@ impl Stores {
             Ask::Raft(header, ask) => member()?.on_raft(peer, header, ask).await,
             Ask::Hello => member()?.hello(),
             Ask::Standing => Ok(Answer::Standing(member()?.standing().await)),
-            Ask::ReadIndex => member()?.read_index().await.map(Answer::Index),
+            Ask::ReadIndex => member()?.read_index_for_member().await,
             Ask::Survey => Ok(Answer::Survey(Box::new(member()?.survey().await))),
             Ask::Propose(writes) => {
                 let host = member()?;
                 check_writes(&writes)?;
                 let _place = self.queue.enter(bytes_of(&writes))?;
-                host.propose(writes).await
+                host.propose_for_member(writes).await
             }
             Ask::Join(permit, staged) => self.join(peer, store, &permit, *staged).await,
             Ask::Call(permit, call) => {

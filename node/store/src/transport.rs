@@ -23,7 +23,7 @@ use openraft::{
 };
 use opus_core::NodeId;
 use opus_ipc::message::Fault;
-use tokio::time::timeout;
+use tokio::{sync::watch, time::timeout};
 
 use crate::{
     app::StoreId,
@@ -35,6 +35,8 @@ use crate::{
     wire::{self, Answer, Ask, Header, RaftAnswer, RaftAsk, Reply, Stamp, unavailable, unknown},
 };
 
+mod appends;
+
 /// Appends or pages without a reply. A write then need not wait for the previous one's round trip.
 const PIPELINE_DEPTH: usize = 8;
 
@@ -44,6 +46,8 @@ pub(crate) struct Transport {
     pub(crate) store: StoreId,
     pub(crate) disk: Arc<Disk>,
     pub(crate) peers: Mutex<Peers>,
+    /// The highest commit that a member is known to wait for.
+    awaited: watch::Sender<u64>,
     trust: Mutex<Trust>,
     opened_with: Stamp,
     /// A higher stamp that a member has seen of this copy's earlier file.
@@ -112,6 +116,7 @@ impl Transport {
             store,
             disk,
             peers: Mutex::default(),
+            awaited: watch::Sender::default(),
             outdated_by: OnceLock::new(),
         }
     }
@@ -125,6 +130,12 @@ impl Transport {
         let round_trip = lock(&self.peers).round_trip(&[peer]);
         let request = wire::encode(&(self.store, ask));
         exchange(&*self.env, peer, lane, request, round_trip)
+    }
+
+    /// Lets the members learn at once that the entry `index` is committed.
+    pub(crate) fn hurry(&self, index: u64) {
+        (self.awaited)
+            .send_if_modified(|awaited| std::mem::replace(awaited, index.max(*awaited)) < index);
     }
 
     pub(crate) fn stamp(&self) -> Stamp {
@@ -385,7 +396,8 @@ impl RaftNetworkV2<Types> for MemberLink {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
-        let replies = input.map(|rpc| self.append(rpc)).buffered(PIPELINE_DEPTH);
+        let awaited = self.transport.awaited.subscribe();
+        let replies = appends::gathered(input, awaited, |rpc| self.append(rpc));
         futures::future::ok(replies.boxed()).boxed()
     }
 

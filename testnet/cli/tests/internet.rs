@@ -210,7 +210,13 @@ fn damaged_store_is_replaced_or_named() {
 }
 
 #[test]
-#[ignore = "needs routers; only waits"]
+#[ignore = "needs routers"]
+fn full_store_stays_within_its_reservation() {
+    passes_beside_others("state-room");
+}
+
+#[test]
+#[ignore = "needs routers, faketime; only waits"]
 fn store_survives_its_operators() {
     passes_beside_others("state-operators");
 }

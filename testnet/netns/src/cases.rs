@@ -131,12 +131,14 @@ cases! {
         "a store in three lossy homes stays linearizable while each host crashes and is cut off";
     "state-move", 300, state::disks::large_move,
         "a store of 1 GiB moves to a new host while writes continue, within 200 MiB at each node";
+    "state-room", 120, state::room::busy,
+        "a full store stays within its reservation during writes, an export, a move and an outage";
     "state-full-disk", 60, state::disks::full_disk,
         "`status` names a full disk; the stores lose no write, and continue once there is room";
     "state-damaged", 60, state::disks::damaged,
         "a host replaces a damaged copy, and `status` names one that nobody can replace";
     "state-operators", 60, state::operators::drawn,
-        "a store stays linearizable while hosts are copied, rolled back, wiped and restored";
+        "a store stays linearizable while hosts are copied, rolled back, replaced and restored";
     "state-etcd", 5, state::etcd::compare,
         "a store keeps up with etcd in speed, latency and recovery, and costs less when idle";
 

@@ -43,6 +43,17 @@ pub(crate) struct Missing {
     pub(crate) required: &'static str,
 }
 
+/// Errors: `program` is not on the path.
+pub(crate) fn require(program: &str) -> Result<(), Missing> {
+    let found = std::process::Command::new(program)
+        .arg("--version")
+        .output();
+    found.map(drop).map_err(|_| Missing {
+        what: format!("{program} is not installed"),
+        required: "OPUS_REQUIRE_TOOLS",
+    })
+}
+
 /// Choice of cases, and how to run them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {

@@ -98,6 +98,24 @@ pub(crate) fn memory_kib(process_id: u32) -> anyhow::Result<u64> {
     Ok(words.nth(1).context("the process has no memory")?.parse()?)
 }
 
+/// The CPU time of a process, and the bytes that it has passed to `write` and its kin.
+pub(crate) fn cost_of(process_id: u32) -> anyhow::Result<(Duration, u64)> {
+    let read = |file| fs::read_to_string(format!("/proc/{process_id}/{file}"));
+    let time = time_in(&read("stat")?, OWN_TIME).context("unknown format of /proc/ID/stat")?;
+
+    let counters = read("io")?;
+    let mut words = counters
+        .split_whitespace()
+        .skip_while(|&word| word != "wchar:");
+    Ok((
+        time,
+        words
+            .nth(1)
+            .context("unknown format of /proc/ID/io")?
+            .parse()?,
+    ))
+}
+
 /// The CPU time of all processes of the case so far, including orphans that nobody has collected.
 pub(crate) fn total_time() -> anyhow::Result<Duration> {
     let mut total = Duration::ZERO;

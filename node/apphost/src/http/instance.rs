@@ -135,7 +135,10 @@ impl LoadedComponent {
             result.is_ok()
         });
         match response.await {
-            Ok(Ok(response)) => return Ok(response.map(|body| watched(body, progress))),
+            Ok(Ok(response)) => {
+                let (head, body) = response.into_parts();
+                return Ok(Response::from_parts(head, watched(body, progress).await));
+            }
             Ok(Err(code)) => log(format!("opus: {label} failed: it returned {code}")),
             Err(_) => {
                 drop(progress);
@@ -214,12 +217,32 @@ async fn supervise(
 }
 
 /// Reports the progress of `body`.
-fn watched(body: WasiBody, progress: watch::Sender<Duration>) -> Body {
+///
+/// First takes what the guest writes without a pause, up to a slice. Otherwise the head, the body
+/// and its end would each pass all proxies in a write of their own.
+async fn watched(body: WasiBody, progress: watch::Sender<Duration>) -> Body {
     progress.send_replace(PAUSE_MAX);
-    let frames = BodyStream::new(body.map_err(io::Error::other))
+    let mut frames = BodyStream::new(body.map_err(io::Error::other))
         .flat_map(|frame| stream::iter(slices(frame)))
-        .inspect(move |_| progress.send_modify(|_| ()));
-    Body::new(StreamBody::new(frames))
+        .inspect(move |_| progress.send_modify(|_| ()))
+        .fuse();
+
+    let (mut first, mut bytes) = (Vec::new(), 0);
+    while bytes < SLICE_BYTES {
+        let frame = tokio::select! {
+            biased;
+            frame = frames.next() => frame,
+            () = yield_now() => None,
+        };
+        let Some(frame) = frame else {
+            break;
+        };
+        let data = frame.as_ref().ok().and_then(Frame::data_ref);
+        // Even the smallest frame takes memory.
+        bytes += data.map_or(SLICE_BYTES, |data| data.len() + size_of_val(&frame));
+        first.push(frame);
+    }
+    Body::new(StreamBody::new(stream::iter(first).chain(frames)))
 }
 
 /// Splits a frame, because hyper takes one of any size even if its client reads nothing.

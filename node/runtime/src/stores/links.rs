@@ -101,7 +101,14 @@ impl Links {
             .or_insert_with(|| self.start(peer, lane));
 
         let (reply, result) = oneshot::channel();
-        if link.try_send(Request { message, patience, reply }).is_err() {
+        if link
+            .try_send(Request {
+                message,
+                patience,
+                reply,
+            })
+            .is_err()
+        {
             return futures::future::err(LinkError::NotSent).boxed();
         }
         result

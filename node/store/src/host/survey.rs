@@ -53,7 +53,10 @@ impl RunningCopy {
             let reply = self
                 .transport
                 .request(leader, StoreLane::Urgent, &Ask::Survey);
-            timeout(LEADER_TIMEOUT + 2 * self.round_trip(), reply).await.ok()?.ok()
+            timeout(LEADER_TIMEOUT + 2 * self.round_trip(), reply)
+                .await
+                .ok()?
+                .ok()
         };
 
         match tokio::join!(of_leader, self.survey()) {

@@ -2,10 +2,10 @@
 //! read from the disk.
 
 use std::{
-    fmt::{self, Debug},
+    fmt::Debug,
     io,
     ops::{Bound, Range, RangeBounds},
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
 use openraft::{
@@ -24,18 +24,15 @@ use crate::{
 const BATCH_BYTES_MAX: u64 = 256 << 10;
 
 /// The log of one copy. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(crate) struct Log {
     disk: Arc<Disk>,
-    /// The appends that share the next sync. `None` while no job syncs.
-    waiting: Arc<Mutex<Option<Vec<IOFlushed<Types>>>>>,
 }
 
 impl Log {
     pub(crate) fn new(disk: &Arc<Disk>) -> Self {
         Self {
             disk: Arc::clone(disk),
-            waiting: Arc::default(),
         }
     }
 
@@ -62,29 +59,6 @@ impl Log {
             Some(entries) => entries,
             None => (self.disk.run(move |disk| read(disk, &indices, bytes_max))).await,
         }
-    }
-
-    /// Syncs until no append waits.
-    fn sync_appends(&self) {
-        loop {
-            let mut waiting = lock(&self.waiting);
-            waiting.take_if(|appends| appends.is_empty());
-            let Some(appends) = waiting.as_mut().map(std::mem::take) else {
-                return;
-            };
-            drop(waiting);
-
-            let result = self.disk.sync().inspect_err(|error| self.disk.fail(error));
-            for append in appends {
-                append.io_completed(result.as_ref().map_err(duplicate).copied());
-            }
-        }
-    }
-}
-
-impl Debug for Log {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the log of {:?}", self.disk)
     }
 }
 
@@ -144,15 +118,14 @@ impl RaftLogStorage<Types> for Log {
         let entries = entries.into_iter().map(Into::into).collect();
         lock(&self.disk.log).record(JournalRecord::Entries(entries));
 
-        let mut waiting = lock(&self.waiting);
-        let is_idle = waiting.is_none();
-        waiting.get_or_insert_default().push(callback);
-        drop(waiting);
-
-        if is_idle {
-            let log = self.clone();
-            self.disk.spawn(move |_| {
-                log.sync_appends();
+        if self.disk.appends.push(callback) {
+            self.disk.spawn(|disk| {
+                while let Some(appends) = disk.appends.take() {
+                    let result = disk.sync().inspect_err(|error| disk.fail(error));
+                    for append in appends {
+                        append.io_completed(result.as_ref().map_err(duplicate).copied());
+                    }
+                }
                 Ok(())
             });
         }

@@ -8,8 +8,8 @@ use std::{
 use redb::{Database, ReadableDatabase};
 
 use super::{
-    Disk, FORMAT, IDENTITY_ROW, INCOMING, Identity, Journal, JournalStart, LOCAL, LOG, LogTail,
-    ROWS, RecentRows, Scans, Summary,
+    Batches, Disk, FORMAT, IDENTITY_ROW, INCOMING, Identity, Journal, JournalStart, LOCAL, LOG,
+    LogTail, ROWS, RecentRows, Scans, Summary,
     apply::{digest_of, replay},
     backend, damaged, get, io_error, is_damage,
     journal::JournalContent,
@@ -88,6 +88,8 @@ impl Disk {
             rows: RwLock::default(),
             unfinished: Mutex::default(),
             scans: Scans::default(),
+            appends: Batches::default(),
+            reads: Batches::default(),
             is_partial: content.is_damaged,
             doubt: Mutex::new(doubt.or(identity.doubt)),
             failure: Mutex::default(),

@@ -24,6 +24,7 @@ pub(super) mod disks;
 pub(super) mod etcd;
 mod history;
 pub(crate) mod operators;
+pub(super) mod room;
 
 /// The hosts of the store in homes. Each home has the first letter of its host.
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];

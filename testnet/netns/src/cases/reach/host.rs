@@ -1,11 +1,6 @@
 //! Hosts and routers whose services come late or are wrong: resolver, `UPnP` and clock.
 
-use std::{
-    fs,
-    os::unix::fs::PermissionsExt,
-    process::{Command, Stdio},
-    time::Duration,
-};
+use std::{fs, os::unix::fs::PermissionsExt, process::Stdio, time::Duration};
 
 use anyhow::ensure;
 use tokio::{process::Child, time::sleep};
@@ -16,7 +11,7 @@ use crate::{
     Nat::SamePort,
     Start,
     bed::directory,
-    run::{Missing, NODE},
+    run::{NODE, require},
     sandbox::mount,
 };
 
@@ -113,12 +108,4 @@ fn mappings(bed: &Bed) -> anyhow::Result<usize> {
     let mut nft = bed.net.site("a")?.space.command("nft");
     let rules = nft.arg("list chain inet upnp mapped").output()?.stdout;
     Ok(String::from_utf8(rules)?.matches("dnat").count())
-}
-
-fn require(program: &str) -> Result<(), Missing> {
-    let found = Command::new(program).arg("--version").output();
-    found.map(drop).map_err(|_| Missing {
-        what: format!("{program} is not installed"),
-        required: "OPUS_REQUIRE_TOOLS",
-    })
 }

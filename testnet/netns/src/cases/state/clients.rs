@@ -47,6 +47,8 @@ struct Shared {
     /// Each write has an amount of its own, so that one cannot pass for another.
     last_amount: AtomicI64,
     is_over: AtomicBool,
+    /// Whether a node may have ceased to be a host, and so may refuse its clients.
+    has_moved: AtomicBool,
     calls: Mutex<Vec<(&'static str, TimedCall)>>,
 }
 
@@ -65,6 +67,7 @@ impl Clients {
             begun: Instant::now(),
             last_amount: AtomicI64::new(0),
             is_over: AtomicBool::new(false),
+            has_moved: AtomicBool::new(false),
             calls: Mutex::default(),
         });
 
@@ -81,6 +84,10 @@ impl Clients {
             hosts,
             tasks,
         })
+    }
+
+    pub(super) fn expect_a_move(&self) {
+        self.shared.has_moved.store(true, Ordering::Relaxed);
     }
 
     /// Waits until each of `hosts` has acknowledged a write that began after this call.
@@ -197,7 +204,7 @@ impl Caller {
                 },
                 values => bail!("one key has the values {values:?}"),
             },
-            Err(error) => return CallFailure::of(error).map(|_| None),
+            Err(error) => return CallFailure::of(error, &self.shared).map(|_| None),
         };
 
         self.record(key, begun, CounterAction::Get { value: seen.value });
@@ -217,7 +224,7 @@ impl Caller {
 
         let sum = match self.client.state_commit(&commit).await {
             Ok(committed) => Some(*committed.sums.first().context("the result has no sum")?),
-            Err(error) => match CallFailure::of(error)? {
+            Err(error) => match CallFailure::of(error, &self.shared)? {
                 CallFailure::Unknown => None,
                 CallFailure::NoEffect => return Ok(()),
             },
@@ -245,7 +252,7 @@ impl Caller {
         let is_applied = match self.client.state_commit(&commit).await {
             Ok(_) => Some(true),
             Err(CallError::Fault(fault)) if fault.code == Code::Exists => Some(false),
-            Err(error) => match CallFailure::of(error)? {
+            Err(error) => match CallFailure::of(error, &self.shared)? {
                 CallFailure::Unknown => None,
                 CallFailure::NoEffect => return Ok(()),
             },
@@ -286,12 +293,16 @@ enum CallFailure {
 
 impl CallFailure {
     /// Fails at an error that a crash or an outage does not explain.
-    fn of(error: CallError) -> anyhow::Result<Self> {
+    fn of(error: CallError, shared: &Shared) -> anyhow::Result<Self> {
         let code = error.fault().map(|fault| fault.code);
+        let is_refused = code == Some(Code::Denied) && shared.has_moved.load(Ordering::Relaxed);
 
         if matches!(error, CallError::Lost(_)) || code == Some(Code::Deadline) {
             Ok(Self::Unknown)
-        } else if matches!(error, CallError::Connect(_)) || code == Some(Code::Unavailable) {
+        } else if matches!(error, CallError::Connect(_))
+            || code == Some(Code::Unavailable)
+            || is_refused
+        {
             Ok(Self::NoEffect)
         } else {
             Err(error.into())

@@ -27,6 +27,7 @@ use crate::{
     usage::memory_kib,
 };
 
+mod cost;
 mod door;
 mod members;
 
@@ -104,6 +105,7 @@ pub(crate) async fn compare(bed: &mut Bed, _: Duration) -> anyhow::Result<Durati
     LAX.start(bed, &near.nodes, component.as_ref()).await?;
     let keys = number_in(KEYS_VARIABLE, KEYS)?;
     near.fill(bed, &store, keys).await?;
+    cost::compare(bed, &near, &store, keys, &mut misses).await?;
     near.throughput(bed, &store, (keys, component.is_some()), &mut misses)
         .await?;
     let pause = near.pauses(bed, &store, &mut misses).await?;
@@ -244,12 +246,17 @@ impl Sides {
         store: &Store,
         misses: &mut Misses,
     ) -> anyhow::Result<Duration> {
-        let (mut opus, mut etcd) = (Vec::new(), Vec::new());
+        let (mut opus, mut etcd, mut closed) = (Vec::new(), Vec::new(), Vec::new());
 
         for _ in 0..ROUNDS {
             let leader = store.await_healthy().await?;
             let door = Door::open(bed, follower(self.nodes, leader), Interface::Ipc, 0).await?;
             opus.push(pause_s(door, bed.crash(leader)).await?);
+            bed.restart(leader).await?;
+
+            let leader = store.await_healthy().await?;
+            let door = Door::open(bed, follower(self.nodes, leader), Interface::Ipc, 0).await?;
+            closed.push(pause_s(door, bed.stop(leader)).await?);
             bed.restart(leader).await?;
 
             let leader = self.etcd.await_healthy(bed).await?;
@@ -266,6 +273,13 @@ impl Sides {
                 &format!("{pauses:.2?} s"),
             );
         }
+        let what = "the same if its connections close";
+        row(what, Interface::Ipc.name(), &format!("{closed:.2?} s"));
+        misses.unless(
+            median(closed) <= 1.5,
+            "a median pause of 1.5 s after closed connections",
+        );
+
         let longest = opus.iter().copied().fold(0.0, f64::max);
         misses.unless(median(opus) <= 3.0, "a median pause of 3 s");
         Ok(Duration::from_secs_f64(longest))
