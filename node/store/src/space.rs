@@ -49,7 +49,7 @@ impl Space {
         log_bytes: u64,
         slowest: Option<u64>,
     ) -> Option<u64> {
-        let room = self.spare() / 4;
+        let room = self.spare() / 5;
         if log_bytes <= room.min((self.quota / 2).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX)) {
             return None;
         }
@@ -102,8 +102,8 @@ mod tests {
         assert_eq!(last(8, None), None);
         assert_eq!(last(9, None), Some(400));
         assert_eq!(last(9, Some(150)), Some(150));
-        assert_eq!(last(512, Some(0)), None);
-        assert_eq!(last(513, Some(0)), Some(400));
+        assert_eq!(last(409, Some(0)), None);
+        assert_eq!(last(410, Some(0)), Some(400));
     }
 
     #[test]

@@ -21,6 +21,7 @@ use redb::{
     TableDefinition, WriteTransaction,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::sync::{Notify, oneshot};
 
 use self::{
     batch::Batches,
@@ -91,6 +92,8 @@ pub(crate) struct Disk {
     rows: RwLock<RecentRows>,
     /// The checkpoint that has begun. Locked while it is saved.
     unfinished: Mutex<Option<Checkpoint>>,
+    /// Lets the log be compacted as often as it is saved, however fast it grows.
+    pub(crate) checkpoint_begun: Notify,
     scans: Scans,
     /// Those of a batch share a sync.
     appends: Batches<IOFlushed<Types>>,
@@ -194,7 +197,7 @@ impl Disk {
         self: &Arc<Self>,
         job: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let (sender, result) = tokio::sync::oneshot::channel();
+        let (sender, result) = oneshot::channel();
         let read = |disk: &Self| drop(sender.send(catching(|| job(disk))));
         if self.reads.push(Box::new(read)) {
             self.spawn(|disk| {

@@ -48,6 +48,8 @@ pub(crate) struct Transport {
     pub(crate) peers: Mutex<Peers>,
     /// The highest commit that a member is known to wait for.
     awaited: watch::Sender<u64>,
+    /// The first entry that the log keeps.
+    kept_from: watch::Sender<u64>,
     trust: Mutex<Trust>,
     opened_with: Stamp,
     /// A higher stamp that a member has seen of this copy's earlier file.
@@ -117,6 +119,7 @@ impl Transport {
             disk,
             peers: Mutex::default(),
             awaited: watch::Sender::default(),
+            kept_from: watch::Sender::default(),
             outdated_by: OnceLock::new(),
         }
     }
@@ -134,8 +137,13 @@ impl Transport {
 
     /// Lets the members learn at once that the entry `index` is committed.
     pub(crate) fn hurry(&self, index: u64) {
-        (self.awaited)
-            .send_if_modified(|awaited| std::mem::replace(awaited, index.max(*awaited)) < index);
+        raise(&self.awaited, index);
+    }
+
+    /// Fails the appends of entries up to `last`. openraft keeps these while it sends them, so a
+    /// member that is slower than the writes would let the log grow for ever.
+    pub(crate) fn give_up(&self, last: u64) {
+        raise(&self.kept_from, last + 1);
     }
 
     pub(crate) fn stamp(&self) -> Stamp {
@@ -310,6 +318,21 @@ impl MemberLink {
         answer.map(move |answer| result(answer?)).boxed()
     }
 
+    fn append_while_kept(
+        &self,
+        rpc: AppendEntriesRequest<Types>,
+    ) -> BoxFuture<'static, Rpc<AppendResult<Types>>> {
+        let first = rpc.prev_log_id.map_or(0, |previous| previous.index + 1);
+        let (reply, mut kept_from) = (self.append(rpc), self.transport.kept_from.subscribe());
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                _ = kept_from.wait_for(|&kept| kept > first) => Err(misfit()),
+                reply = reply => reply,
+            }
+        })
+    }
+
     async fn ballot(&self, rpc: VoteRequest<Types>, is_trial: bool) -> Rpc<VoteResponse<Types>> {
         let ask = RaftAsk::Vote {
             is_trial,
@@ -397,7 +420,7 @@ impl RaftNetworkV2<Types> for MemberLink {
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
         let awaited = self.transport.awaited.subscribe();
-        let replies = appends::gathered(input, awaited, |rpc| self.append(rpc));
+        let replies = appends::gathered(input, awaited, |rpc| self.append_while_kept(rpc));
         futures::future::ok(replies.boxed()).boxed()
     }
 
@@ -443,6 +466,10 @@ impl RaftNetworkV2<Types> for MemberLink {
         };
         self.send(StoreLane::Urgent, ask).await.map(|_| Ok(()))
     }
+}
+
+fn raise(index: &watch::Sender<u64>, to: u64) {
+    index.send_if_modified(|index| std::mem::replace(index, to.max(*index)) < to);
 }
 
 fn unreachable(fault: Fault) -> RPCError<Types> {

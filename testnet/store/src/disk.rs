@@ -62,6 +62,12 @@ impl CopyFiles {
         files
     }
 
+    /// The length of the database.
+    #[cfg(test)]
+    pub(crate) fn bytes(&self) -> usize {
+        lock(&self.parts[0]).bytes.len()
+    }
+
     /// As a snapshot of the disk has them.
     pub(crate) fn snapshot(&self) -> Self {
         let copy = |part: &Arc<Mutex<MemoryFile>>| Arc::new(Mutex::new(lock(part).clone()));

@@ -42,8 +42,9 @@ impl RunningCopy {
 
     /// Messages keep their order if their futures are first polled in that order.
     pub(crate) async fn on_raft(&self, node: NodeId, header: Header, ask: RaftAsk) -> Reply {
+        // A copy that is catching up may pass the time when it was the only voter.
         if let RaftAsk::Append(_, _, _, Some(committed)) = &ask
-            && header.1 != self.disk().id()
+            && (header.1 != self.disk().id() || self.transport.trust() == Trust::Full)
         {
             self.require_latest(committed.index(), true)?;
         }

@@ -81,7 +81,8 @@ impl RunningCopy {
     /// comes from a backup. It gives way to a leader, and otherwise waits.
     pub(super) fn require_latest(&self, index: u64, is_leading: bool) -> Result<(), Fault> {
         let last = self.raft.metrics().borrow_watched().last_log_index;
-        if Some(index) <= last || !self.has_data() || self.voter_nodes() != [self.env().me()] {
+        let is_only_voter = self.raft.voter_ids().eq([self.disk().id()]);
+        if Some(index) <= last || !self.has_data() || !is_only_voter {
             return Ok(());
         }
 

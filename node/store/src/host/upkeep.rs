@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, convert::Infallible, io, pin::pin, time::Duration};
 
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
-use openraft::{ChangeMembers, ServerState, async_runtime::watch::WatchReceiver as _};
+use openraft::{ChangeMembers, RaftMetrics, ServerState, async_runtime::watch::WatchReceiver as _};
 use opus_ipc::message::Fault;
 use tokio::time::{sleep, timeout};
 
@@ -12,7 +12,7 @@ use crate::{
     command::{Command, Settings},
     environment::lock,
     members::{GroupMember, MemberChange, RaftGroup},
-    raft::MemberNode,
+    raft::{MemberNode, Types},
     trust::{Doubt, Trust},
     wire::{Stamp, unknown},
 };
@@ -81,7 +81,7 @@ impl RunningCopy {
     async fn maintain(&self) -> io::Error {
         let mut index = self.index();
         loop {
-            sleep(TICK).await;
+            (timeout(TICK, self.disk().checkpoint_begun.notified()).await).ok();
 
             let running = self.raft.metrics().borrow_watched().running_state.clone();
             if let Some(failure) = self.disk().failure() {
@@ -130,15 +130,27 @@ impl RunningCopy {
     }
 
     /// Also shows a core that has panicked, which its metrics do not.
-    async fn compact(&self) -> Result<(), openraft::errors::Fatal<crate::raft::Types>> {
+    async fn compact(&self) -> Result<(), openraft::errors::Fatal<Types>> {
         self.raft.is_initialized().await?;
         let Some(last) = self.last_to_drop() else {
             return Ok(());
         };
 
-        // openraft drops only what its last snapshot covers, so this takes two ticks.
-        self.raft.trigger().purge_log(last).await?;
-        self.raft.trigger().snapshot().await
+        // openraft drops only what its last snapshot covers. If that is late, the next tick goes on.
+        self.raft.trigger().snapshot().await?;
+        let covered = |metrics: &RaftMetrics<Types>| metrics.snapshot.map(|last| last.index);
+        let waiting = self.raft.wait(Some(TICK));
+        (waiting
+            .metrics(|it| covered(it) >= Some(last), "snapshot")
+            .await)
+            .ok();
+
+        let covered = covered(&self.raft.metrics().borrow_watched());
+        if let Some(last) = covered.min(Some(last)) {
+            self.raft.trigger().purge_log(last).await?;
+            self.transport.give_up(last);
+        }
+        Ok(())
     }
 
     fn last_to_drop(&self) -> Option<u64> {

@@ -110,6 +110,7 @@ impl Disk {
                 self.journal.restart(end, checkpoint.start);
                 *lock(&self.unfinished) = Some(checkpoint);
                 self.spawn(|disk| disk.finish_checkpoint());
+                self.checkpoint_begun.notify_one();
             }
             Ok(())
         })

@@ -63,7 +63,7 @@ impl RowLayer {
             Some(earlier) => self.unsaved.memory -= memory_of(row, earlier.as_deref()),
             // Outcomes lie next to each other.
             None if row.first() == Some(&OUTCOME_ROW) => {}
-            None => self.unsaved.pages += PAGE_BYTES,
+            None => self.unsaved.pages += PAGE_BYTES.max(2 * memory_of(row, sealed)),
         }
     }
 

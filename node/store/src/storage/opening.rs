@@ -6,6 +6,7 @@ use std::{
 };
 
 use redb::{Database, ReadableDatabase};
+use tokio::sync::Notify;
 
 use super::{
     Batches, Disk, FORMAT, IDENTITY_ROW, INCOMING, Identity, Journal, JournalStart, LOCAL, LOG,
@@ -87,6 +88,7 @@ impl Disk {
             log: Mutex::new(LogTail::unread()),
             rows: RwLock::default(),
             unfinished: Mutex::default(),
+            checkpoint_begun: Notify::new(),
             scans: Scans::default(),
             appends: Batches::default(),
             reads: Batches::default(),

@@ -77,3 +77,22 @@ fn host_without_room_for_a_snapshot_completes_a_majority() {
         );
     });
 }
+
+#[test]
+#[ignore = "slow: writes 50 MB"]
+fn member_that_is_slower_than_the_writes_lets_no_log_grow() {
+    run(1, 4, async |world| {
+        world.create(&HOSTS, Some(0), 1 << 20).await;
+        let (leader, slow) = (world.leader().await.unwrap(), follower(&world).await);
+        *lock(&world.supply(slow).delay_ms) = 1_500;
+
+        for _ in 0..200 {
+            set_many(&world, 0..1, 250_000).await;
+        }
+        let bytes = world.file(leader).unwrap().bytes();
+        assert!(
+            bytes as u64 <= opus_store::reservation_of(1 << 20),
+            "{bytes}"
+        );
+    });
+}

@@ -8,7 +8,9 @@ use futures::future::try_join_all;
 use opus_harness::{noise, poll_for, scaled};
 use opus_ipc::{
     client::Client,
-    message::state::{CALL_BYTES_MAX, CALL_KEYS_MAX, ENTRY_OVERHEAD_BYTES, StateCommit, StateOp},
+    message::state::{
+        CALL_BYTES_MAX, CALL_KEYS_MAX, ENTRY_OVERHEAD_BYTES, StateCommit, StateGet, StateOp,
+    },
 };
 use rand::{RngExt, SeedableRng, rngs::ChaCha8Rng};
 use tokio::{
@@ -56,14 +58,24 @@ pub(crate) async fn busy(bed: &mut Bed, _: Duration) -> anyhow::Result<Duration>
     bed.ready().await?;
     let store = Store::create(bed, NAME, &NODES[..3], "").await?;
     let content = Content::of(number_in("OPUS_VALUE_BYTES", VALUE_BYTES)?)?;
-    content.fill().await?;
 
     let mut peak_bytes = 0;
+    let work = async {
+        // The second and third time replace all values as fast as the hosts can.
+        for _ in 0..3 {
+            content.fill().await?;
+        }
+        let writers = try_join_all((0..WRITERS).map(|seed| content.change(seed)));
+        tokio::select! {
+            took = operate(bed, &store) => took,
+            Err(error) = writers => Err(error),
+        }
+    };
     let took = tokio::select! {
-        took = operate(bed, &store) => took?,
-        Err(error) = try_join_all((0..WRITERS).map(|seed| content.change(seed))) => return Err(error),
+        took = work => took,
         never = watch_disks(&mut peak_bytes) => match never {},
     };
+    let took = took.with_context(|| format!("with at most {} MiB", peak_bytes >> 20))?;
 
     bed.note(format!(
         "at most {} of {} MiB",
@@ -82,15 +94,25 @@ async fn operate(bed: &mut Bed, store: &Store) -> anyhow::Result<Duration> {
     bed.stop("p3").await?;
     export_slowly(bed).await?;
     bed.restart("p3").await?;
-    let has_room = async || bed.logged("to make room").contains(&"p3").then_some(());
-    let has_room = poll_for(scaled(PATIENCE), has_room);
-    has_room.await.context("p3 needs no snapshot")?;
+    poll_for(scaled(PATIENCE), async || has_caught_up("p3").await)
+        .await
+        .context("p3 does not catch up")?;
     store.await_healthy().await?;
 
     let (moved, begun) = (Store::at(NAME, &["p1", "p3", "p4"]).await?, Instant::now());
     moved.run(bed, "p1", "state create full").await?;
     moved.await_healthy().await?;
     Ok(begun.elapsed())
+}
+
+/// Whether the copy at `host` has all writes before this call.
+async fn has_caught_up(host: &str) -> Option<()> {
+    let mut read = StateGet::new(NAME, vec![key(0)]);
+    let latest = connect("p1").await.ok()?.state_get(&read).await.ok()?.rev;
+    sleep(Duration::from_secs(1)).await;
+    read.local = true;
+    let own = connect(host).await.ok()?.state_get(&read).await.ok()?.rev;
+    (own >= latest).then_some(())
 }
 
 async fn export_slowly(bed: &Bed) -> anyhow::Result<()> {
