@@ -61,6 +61,18 @@ pub(super) fn replay(disk: &Disk, records: Vec<JournalRecord>) -> io::Result<()>
     Ok(())
 }
 
+/// Applies all entries, if this copy is the only voter. Its own sync has then committed them, and a
+/// power cut may have lost the record that they were applied. Blocks.
+pub(super) fn apply_own_commits(disk: &Disk) -> io::Result<()> {
+    let mut recent = disk.rows_mut();
+    let summary = &recent.summary;
+    if (summary.meta()?.last_membership.voter_ids()).eq([disk.id()]) {
+        let entries = log::read(disk, &(summary.index() + 1..u64::MAX), u64::MAX)?;
+        apply_to(disk, &mut recent, entries)?;
+    }
+    Ok(())
+}
+
 /// A row's part of [`super::Summary::digest`].
 pub(super) fn digest_of(row: &[u8], sealed: Option<&[u8]>) -> u64 {
     let checksum = sealed

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use super::{
     Batches, Disk, FORMAT, IDENTITY_ROW, INCOMING, Identity, Journal, JournalStart, LOCAL, LOG,
     LogTail, ROWS, RecentRows, Scans, Summary,
-    apply::{digest_of, replay},
+    apply::{apply_own_commits, digest_of, replay},
     backend, damaged, get, io_error, is_damage,
     journal::JournalContent,
     newer_release,
@@ -137,6 +137,10 @@ impl Disk {
                 self.resume_checkpoint(start);
                 replay(self, records)
             })
+        });
+        let replayed = replayed.and_then(|()| match purpose {
+            Purpose::Serve => Ok(()),
+            Purpose::Export | Purpose::Salvage => apply_own_commits(self),
         });
         if self.doubt().is_some() {
             lock(&self.log).withdraw_lead();

@@ -1,7 +1,4 @@
 //! The closed network that `d4153f29` left on disk. The archive's `README.txt` describes its nodes.
-//!
-//! Copies of the three hosts of the store `api` set their files aside, so these tests read it only
-//! through exports.
 
 use std::fs;
 
@@ -189,6 +186,31 @@ async fn store_of_one_host_opens_in_its_last_generation() {
         );
     }
     assert_eq!(code(&archive.run(1, "state get notes lost").await), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces, xz, faketime, curl, opus-apphost"]
+async fn copied_store_of_three_hosts_serves_with_its_secret() {
+    require_built("opus-apphost");
+    let Some(archive) = open().await else {
+        return;
+    };
+    let mut hosts = Vec::new();
+    for number in 1..=3 {
+        hosts.push(archive.start(number, "run").await);
+    }
+
+    for number in 1..=3 {
+        assert_eq!(
+            succeeds(&archive, number, "state get api greeting").await,
+            b"hello"
+        );
+    }
+    for line in ["state list api", "secret list api"] {
+        archive.assert_prints(1, line, &stem(line)).await;
+    }
+    serves(GATEWAY_PORT, "api.test/config/TOKEN", "test-secret-1").await;
+    assert_eq!(archive.text(3, "state add api visits 5").await.trim(), "3");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,6 +6,7 @@ use opus_core::{Rng, Seed};
 use rand::RngExt as _;
 
 use super::*;
+use crate::raft::MembershipForm;
 
 type Model = BTreeMap<String, Bytes>;
 
@@ -144,4 +145,26 @@ fn entries_that_replace_those_of_an_unfinished_checkpoint_stay() {
     assert_eq!(terms(&disk), [1, 1, 2, 2]);
     disk.close();
     assert_eq!(terms(&open_alone(&path)), [1, 1, 2, 2]);
+}
+
+#[test]
+fn export_of_the_only_voter_has_a_write_that_was_synced_but_not_applied() {
+    for (voter, keys) in [(7, 1), (8, 0)] {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("store");
+        let disk = open_alone(&path);
+        let first = entry_at(0, Bytes::new()).log_id.into();
+        let members = MembershipForm::alone(voter, NodeId::from_index(0));
+        disk.rows_mut().summary.membership = Some((first, members));
+        append_and_apply(&disk, 0, configure());
+        disk.settle().unwrap();
+
+        let entry = entry_at(1, write(0, Change::Add(1)));
+        lock(&disk.log).record(JournalRecord::Entries(vec![entry.into()]));
+        disk.sync().unwrap();
+        disk.close();
+
+        let export = stopped::StoppedExport::open(files_at(&path)).unwrap();
+        assert_eq!(export.page(None).unwrap().entries.len(), keys);
+    }
 }
