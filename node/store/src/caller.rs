@@ -270,7 +270,7 @@ impl<'a> Caller<'a> {
 
         let (call, hosts) = (StoreCall::Write(writes.to_vec()), self.hosts());
         let answered = self.attempt(&call, &hosts).await;
-        let answered = answered.map_err(|failures| failures.into_fault(true))?;
+        let answered = answered.map_err(|failures| failures.into_fault(&call))?;
         let Answer::Written(index, outcomes) = answered.answer else {
             return Err(unexpected());
         };
@@ -312,7 +312,7 @@ impl<'a> Caller<'a> {
     async fn call(&self, call: &StoreCall, hosts: &[NodeId]) -> Result<Answer, Fault> {
         let answered = self.attempt(call, hosts).await;
         let answer = answered
-            .map_err(|failures| failures.into_fault(false))?
+            .map_err(|failures| failures.into_fault(call))?
             .answer;
 
         if let Answer::Refused(fault) = answer {

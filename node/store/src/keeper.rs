@@ -154,7 +154,8 @@ impl KeeperTask {
             };
             self.report(self.explain(&error).await);
 
-            if self.env.now().saturating_sub(started_at) > 4 * RETRY_DELAY_MAX {
+            let is_planned = error.kind() == io::ErrorKind::Interrupted;
+            if is_planned || self.env.now().saturating_sub(started_at) > 4 * RETRY_DELAY_MAX {
                 delay = RETRY_DELAY_MIN;
             }
             let stopped = self.is_wanted.wait_for(|is_wanted| !is_wanted);

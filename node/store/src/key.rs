@@ -96,11 +96,6 @@ impl RowRange {
             Bound::Excluded(&self.end),
         )
     }
-
-    pub(crate) fn boxed(&self) -> (Bound<Box<[u8]>>, Bound<Box<[u8]>>) {
-        let (first, end) = self.bounds();
-        (first.map(Box::from), end.map(Box::from))
-    }
 }
 
 impl EntryKey {

@@ -7,7 +7,7 @@
 //!
 //! Our own decisions are pure functions: `command` applies a write, `backlog` admits one, `members`
 //! chooses the next change of a group, `freshness` tells whether a read may be local,
-//! `space` how the files stay within their reservation, and `trust` whether a restored copy may vote.
+//! `space` how the files share their reservation, and `trust` whether a restored copy may vote.
 //!
 //! Limitations: Raft survives crashes, but no host that lies. A minority accepts no writes, and no
 //! host is replaced without the owner.

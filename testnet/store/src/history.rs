@@ -35,8 +35,10 @@ pub(crate) struct History {
     /// A paused clock gives many events the same time, so they are counted instead.
     events: AtomicI64,
     /// By the group of a generation, and the key.
-    keys: Mutex<BTreeMap<(u64, String), Vec<Operation<Number>>>>,
+    keys: Mutex<BTreeMap<(u64, String), Operations>>,
 }
+
+type Operations = Vec<Operation<Number>>;
 
 /// Its values only rise, so a value stands for its revision.
 #[derive(Clone, Debug)]

@@ -266,7 +266,7 @@ pub fn source_of(site: &Site, service: OverlayId) -> ReplicaSource {
 
 /// The weights of a service's `replicas` for the clients of the node `me`, which is at `place`.
 ///
-/// A host of a store prefers its own replica. One elsewhere adds a round trip, and saves at most one.
+/// A host of a store prefers its own replica. Another adds a round trip, and saves at most one.
 pub fn weights_at(
     site: &Site,
     service: OverlayId,

@@ -143,6 +143,10 @@ impl<'a> StoreChange<'a> {
                 {
                     fault
                 }
+                // Another command has changed the store.
+                Err(CallError::Fault(fault)) if fault.code == Code::Exists => {
+                    return Err(Failure::of_store(CallError::Fault(fault)));
+                }
                 Err(error) => return Err(Failure::of_store(error).unchanged()),
             };
 

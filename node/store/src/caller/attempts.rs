@@ -14,7 +14,7 @@ use super::{Caller, PATIENCE, short_name};
 use crate::{
     environment::{StoreLane, lock},
     transport::request,
-    wire::{Answer, Ask, Reply, StoreCall},
+    wire::{Age, Answer, Ask, Reply, StoreCall},
 };
 
 /// Time after which the next host is asked as well.
@@ -147,7 +147,18 @@ impl Caller<'_> {
 }
 
 impl Failures {
-    pub(super) fn into_fault(self, is_write: bool) -> Fault {
+    pub(super) fn into_fault(self, call: &StoreCall) -> Fault {
+        let is_write = matches!(call, StoreCall::Write(_));
+        let is_local = matches!(
+            call,
+            StoreCall::Read {
+                age: Age::Local,
+                ..
+            } | StoreCall::Range {
+                age: Age::Local,
+                ..
+            }
+        );
         let all_have =
             |code| !self.causes.is_empty() && self.causes.values().all(|fault| fault.code == code);
         let (code, summary) = if is_write && self.may_have_effect {
@@ -159,6 +170,8 @@ impl Failures {
             (Code::Denied, "the hosts refuse this node")
         } else if self.causes.values().any(|fault| fault.code == Code::Busy) {
             (Code::Busy, "the hosts are busy")
+        } else if is_local {
+            (Code::Unavailable, "the host cannot read its copy")
         } else {
             (
                 Code::Unavailable,

@@ -35,7 +35,7 @@ impl RunningCopy {
             return Ok(());
         };
         if expected.take().is_some() {
-            self.machine.receive(true, Vec::new()).await?;
+            self.machine.discard_pages().await?;
         }
         Ok(())
     }
@@ -209,7 +209,9 @@ impl RunningCopy {
                 snapshot: SnapshotRows::Received(summary),
             };
             let installed = raft.install_full_snapshot(vote, snapshot).await;
-            Ok(installed.map_err(io::Error::other)?.vote)
+            let vote = installed.map_err(io::Error::other)?.vote;
+            // openraft ignores a snapshot that is outdated.
+            machine.discard_pages().await.map(|()| vote)
         });
         stored.await.map_err(io::Error::other)?
     }

@@ -136,7 +136,7 @@ impl RunningCopy {
             return Ok(());
         };
 
-        // openraft drops only what its last snapshot covers. If that is late, the next tick goes on.
+        // openraft drops only what its last snapshot covers. After a late one, a tick goes on.
         self.raft.trigger().snapshot().await?;
         let covered = |metrics: &RaftMetrics<Types>| metrics.snapshot.map(|last| last.index);
         let waiting = self.raft.wait(Some(TICK));

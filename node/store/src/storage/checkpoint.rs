@@ -197,10 +197,14 @@ impl Disk {
             let mut table = writing.open_table(ROWS).map_err(io_error)?;
             checkpoint.rows.save(&mut table)?;
 
-            let first_kept = WriteId {
-                floor: checkpoint.summary.index().saturating_sub(OUTCOME_WINDOW),
+            let first_kept = |index: u64| WriteId {
+                floor: index.saturating_sub(OUTCOME_WINDOW),
                 ..WriteId::default()
             };
+            // A snapshot needs all outcomes that counted when it began.
+            let index = checkpoint.summary.index();
+            let oldest = self.scans.oldest_with(&first_kept(index).row());
+            let first_kept = first_kept(oldest.map_or(index, |oldest| oldest.min(index)));
             let expired = &[OUTCOME_ROW][..]..&first_kept.row()[..];
             table.retain_in(expired, |_, _| false).map_err(io_error)
         })?;

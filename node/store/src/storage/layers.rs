@@ -70,7 +70,9 @@ impl RowLayer {
     /// Removes all rows that begin with `prefix`, and have `bytes` together. These count as memory,
     /// so that a checkpoint soon frees their pages, and spares readers from passing them.
     pub(super) fn clear(&mut self, prefix: &[u8], bytes: u64) {
-        let range = RowRange::under(prefix).boxed();
+        let range = RowRange::under(prefix);
+        let (first, end) = range.bounds();
+        let range = (first.map(Box::<[u8]>::from), end.map(Box::from));
         self.rows.extract_if(range.clone(), |_, _| true).count();
         if !self.is_cleared(prefix) {
             self.cleared.extract_if(range, |_| true).count();

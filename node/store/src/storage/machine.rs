@@ -132,6 +132,10 @@ impl Machine {
         self.disk.run(|disk| disk.change(store)).await
     }
 
+    pub(crate) async fn discard_pages(&self) -> io::Result<()> {
+        self.receive(true, Vec::new()).await
+    }
+
     async fn apply_batch(&self, entries: Vec<Entry>) -> io::Result<Vec<Option<WriteOutcome>>> {
         let applied = self.disk.run(|disk| {
             let applied = apply(disk, entries)?;

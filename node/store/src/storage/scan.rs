@@ -43,6 +43,8 @@ pub(crate) struct ScanPage {
 pub(super) struct Scans(Mutex<Vec<Weak<Mutex<Option<ScanState>>>>>);
 
 struct ScanState {
+    /// The last entry that its rows include.
+    index: u64,
     /// The rows that may still be read.
     rest: RowRange,
     released: Bytes,
@@ -56,6 +58,7 @@ impl Scan {
         let rows = disk.rows();
         rows.require_whole()?;
         let state = Arc::new(Mutex::new(Some(ScanState {
+            index: rows.summary.index(),
             rest: range,
             released: Bytes::new(),
             saved: RowLayer::default(),
@@ -140,6 +143,17 @@ impl Scans {
         {
             *lock(largest) = None;
         }
+    }
+
+    /// The lowest index among the scans that have yet to pass `row`.
+    pub(super) fn oldest_with(&self, row: &[u8]) -> Option<u64> {
+        let scans = lock(&self.0);
+        let indices = scans.iter().filter_map(|scan| {
+            let scan = scan.upgrade()?;
+            let state = lock(&scan);
+            Some(state.as_ref().filter(|it| it.rest.contains(row))?.index)
+        });
+        indices.min()
     }
 
     /// Must be called before all rows are replaced.

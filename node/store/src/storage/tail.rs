@@ -82,8 +82,10 @@ impl LogTail {
                 if let Some(first) = entries.first() {
                     self.drop_from(first.index());
                 }
-                entries.iter().for_each(|entry| self.count(entry));
-                self.recent.extend(entries.iter().cloned());
+                for entry in entries {
+                    self.count(entry);
+                    self.recent.push_back(entry.clone());
+                }
             }
             JournalRecord::Truncated(last) => {
                 self.drop_from(after(last));

@@ -202,6 +202,21 @@ async fn duplicate_counts_once_however_late_and_old_outcomes_go() {
 }
 
 #[tokio::test]
+async fn snapshot_keeps_the_outcomes_that_expire_while_it_is_sent() {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, mut machine) = configured(&dir.path().join("store")).await;
+    let command = write(1, Change::Add(1));
+    apply(&mut machine, 2, command.clone()).await.unwrap();
+
+    let scan = Scan::open(&disk, RowRange::replicated()).unwrap();
+    apply(&mut machine, 9 + OUTCOME_WINDOW, command)
+        .await
+        .unwrap();
+    disk.settle().unwrap();
+    assert_eq!(scan.page(&[], 9).unwrap().unwrap().rows.len(), 2);
+}
+
+#[tokio::test]
 async fn unknown_entry_stops_the_copy_without_condemning_its_file() {
     let dir = tempfile::tempdir().unwrap();
     let (disk, mut machine) = configured(&dir.path().join("store")).await;

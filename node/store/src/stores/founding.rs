@@ -146,6 +146,10 @@ impl Stores {
             owner: NodeId(owner),
             table: table.clone(),
         };
+        let is_overtaken = |app: Arc<StoreApp>| app.replaces(store, table.generation);
+        if self.app(store.overlay).is_some_and(is_overtaken) {
+            return Err(overtaken());
+        }
         let app = Arc::new(staged.app()?);
         if let Some(keeper) = lock(&self.copies).get(&store) {
             keeper.mark_loaded();
@@ -162,6 +166,7 @@ impl Stores {
             match reply {
                 Ok(Answer::Standing(standing)) => Ok(standing.has_taken_over(&table)),
                 Ok(_) => Err(wire::unexpected()),
+                Err(fault) if fault.code == Code::Exists => Err(overtaken()),
                 Err(fault) => Err(unavailable(format!("{}: {}", PeerName(host), fault.msg))),
             }
         };
@@ -235,10 +240,9 @@ impl Stores {
         bytes_max: u64,
     ) -> Result<(), Fault> {
         // The owner's node has missed this store, and would replace it with an empty one.
-        if let Some(app) = self.app(store.overlay)
-            && app.id() != store
-            && app.table.generation >= generation
-            && !app.spec.retired
+        if self
+            .app(store.overlay)
+            .is_some_and(|app| app.replaces(store, generation))
         {
             let cause = "it knows a store of this name already; repeat the command at the node \
                          that has created it";
@@ -247,6 +251,18 @@ impl Stores {
 
         let consent = self.env.consent(store.overlay, owner, bytes_max).await;
         consent.map_err(|cause| Fault::new(Code::Quota, cause))
+    }
+}
+
+fn overtaken() -> Fault {
+    let message = "another command has restored the store meanwhile";
+    Fault::new(Code::Exists, message)
+}
+
+impl StoreApp {
+    /// Whether this has another group than `store`, which is of `generation` or a later one.
+    fn replaces(&self, store: StoreId, generation: u64) -> bool {
+        self.id() != store && self.table.generation >= generation && !self.spec.retired
     }
 }
 

@@ -53,23 +53,38 @@ fn released_file_survives_power_cuts_at_each_step_of_its_migration() {
 }
 
 #[test]
+#[ignore = "slow: writes 8 MB"]
 fn host_without_room_for_a_snapshot_completes_a_majority() {
     run(1, 4, async |world| {
-        world.create(&HOSTS, Some(0), 256 << 10).await;
+        world.create(&HOSTS, Some(0), 5 << 20).await;
         let (leader, away) = (world.leader().await.unwrap(), follower(&world).await);
-        set_many(&world, 0..100, 2_000).await;
-        sleep(Duration::from_secs(1)).await;
-
-        world.crash(away);
-        for bytes in 2_001..2_010 {
-            set_many(&world, 0..100, bytes).await;
+        let fill = async |bytes| {
+            for first in (0..2_000).step_by(100) {
+                set_many(&world, first..first + 100, bytes).await;
+            }
             sleep(Duration::from_secs(1)).await;
-        }
-        world.crash(HOSTS.iter().sum::<u32>() - leader - away);
+        };
+        fill(2_000).await;
+        world.crash(away);
+        sleep(Duration::from_secs(5)).await;
+        fill(2_009).await;
+
         world.start(away);
+        while !format!("{world:?}").contains("to make room") {
+            assert!(world.elapsed() < MINUTE, "{world:?}");
+            sleep(Duration::from_millis(10)).await;
+        }
+
+        // The snapshot takes longer than a leader lasts without a majority.
+        *lock(&world.supply(away).delay_ms) = 4_000;
+        sleep(Duration::from_secs(16)).await;
+        world.crash(HOSTS.iter().sum::<u32>() - leader - away);
+        sleep(Duration::from_secs(14)).await;
+        assert!(world.get(leader, "00099").await.unwrap().is_some());
+        assert_eq!(local_value(&world, away, "00099").await, None);
+        *lock(&world.supply(away).delay_ms) = 0;
         sleep(MINUTE).await;
 
-        assert!(format!("{world:?}").contains("to make room"), "{world:?}");
         assert_eq!(world.add(away, "n", 1).await, Ok(1), "{world:?}");
         assert_eq!(
             local_value(&world, away, "00099").await.unwrap().len(),

@@ -177,6 +177,21 @@ fn restored_store_outlives_the_owners_node() {
 }
 
 #[test]
+fn restore_that_another_has_overtaken_ends_at_once() {
+    run(1, 4, async |world| {
+        world.create(&HOSTS, Some(0), QUOTA).await;
+        let first = world.begin_restore(seven()).await.unwrap();
+        let second = world.begin_restore(Vec::new()).await.unwrap();
+        world.hand_over(&first, MINUTE).await.unwrap();
+        world.deploy(first);
+        sleep(Duration::from_secs(1)).await;
+
+        let fault = world.hand_over(&second, Duration::ZERO).await.unwrap_err();
+        assert_eq!(fault.code, opus_ipc::Code::Exists, "{fault}");
+    });
+}
+
+#[test]
 fn lone_host_from_an_old_backup_yields_to_the_hosts_that_followed() {
     run(1, 4, async |world| {
         world.create(&[1], Some(0), QUOTA).await;

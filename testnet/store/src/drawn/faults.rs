@@ -129,7 +129,7 @@ impl<'a> Faults<'a> {
             Accident::LeaderKilled => world.kill(leader().await),
             Accident::LeaderIsolated => world.isolate(leader().await),
             Accident::Partition => {
-                (0..NODES).for_each(|_| world.cut(draw_node(world), draw_node(world)))
+                (0..NODES).for_each(|_| world.cut(draw_node(world), draw_node(world)));
             }
             Accident::FullDisk => *lock(&world.supply(host).is_full) = true,
             Accident::SlowDisk => *lock(&world.supply(host).delay_ms) = world.draw(50..1_500),
