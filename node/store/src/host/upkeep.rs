@@ -81,7 +81,8 @@ impl RunningCopy {
     async fn maintain(&self) -> io::Error {
         let mut index = self.index();
         loop {
-            (timeout(TICK, self.disk().checkpoint_begun.notified()).await).ok();
+            let checkpoint_begun = self.disk().checkpoint_begun.notified();
+            timeout(TICK, checkpoint_begun).await.ok();
 
             let running = self.raft.metrics().borrow_watched().running_state.clone();
             if let Some(failure) = self.disk().failure() {
@@ -140,10 +141,8 @@ impl RunningCopy {
         self.raft.trigger().snapshot().await?;
         let covered = |metrics: &RaftMetrics<Types>| metrics.snapshot.map(|last| last.index);
         let waiting = self.raft.wait(Some(TICK));
-        (waiting
-            .metrics(|it| covered(it) >= Some(last), "snapshot")
-            .await)
-            .ok();
+        let built = waiting.metrics(|it| covered(it) >= Some(last), "snapshot");
+        built.await.ok();
 
         let covered = covered(&self.raft.metrics().borrow_watched());
         if let Some(last) = covered.min(Some(last)) {
