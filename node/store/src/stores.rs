@@ -161,7 +161,10 @@ impl Stores {
             .flat_map(|store| self.host(store))
         {
             // The journal has everything.
-            host.disk().run(|disk| disk.settle()).await.ok();
+            host.disk()
+                .run(|disk| disk.settle_while_serving())
+                .await
+                .ok();
         }
     }
 

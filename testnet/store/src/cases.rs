@@ -90,7 +90,7 @@ fn calls_take_the_fewest_round_trips() {
         let (leader, follower) = (world.leader().await.unwrap(), follower(&world).await);
 
         for (node, trips) in [(leader, 1), (follower, 2)] {
-            let limit = 10 * trips * Duration::from_millis(48);
+            let limit = 10 * trips * Duration::from_millis(44);
             let begun_at = world.elapsed();
             for _ in 0..10 {
                 world.add(node, "n", 1).await.unwrap();

@@ -57,6 +57,13 @@ impl Disk {
         self.checkpoint(|_| ())
     }
 
+    /// [`Self::settle`] for a running copy, whose writes then wait only for those made meanwhile.
+    pub(crate) fn settle_while_serving(&self) -> io::Result<()> {
+        self.at_end(|end| self.begin_checkpoint(end))?;
+        self.finish_checkpoint()?;
+        self.settle()
+    }
+
     /// Drops the rows and the log, and stops the copy. It keeps its id and its vote, and the last
     /// entry that it had as a [`Doubt::Emptied`].
     pub(crate) fn make_room(&self) -> io::Result<Infallible> {
@@ -106,9 +113,7 @@ impl Disk {
 
             let log_bytes = lock(&self.log).bytes();
             if self.rows().needs_checkpoint(end.bytes(), log_bytes) {
-                let checkpoint = self.freeze(end)?;
-                self.journal.restart(end, checkpoint.start);
-                *lock(&self.unfinished) = Some(checkpoint);
+                self.begin_checkpoint(end)?;
                 self.spawn(|disk| disk.finish_checkpoint());
                 self.checkpoint_begun.notify_one();
             }
@@ -131,6 +136,13 @@ impl Disk {
             // redb frees the replaced pages in the first commit that no earlier reader overlaps.
             self.commit(|_| Ok(()))?;
         }
+        Ok(())
+    }
+
+    fn begin_checkpoint(&self, end: &mut JournalEnd) -> io::Result<()> {
+        let checkpoint = self.freeze(end)?;
+        self.journal.restart(end, checkpoint.start);
+        *lock(&self.unfinished) = Some(checkpoint);
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Each message costs both ends far more than an entry does, and each append a sync. So entries
 //! gather while an earlier append is unanswered, and news of a commit waits for the next entries.
-//! Neither waits for longer than [`GATHER_TIME`] after the last append.
+//! Neither waits for longer than [`GATHER_TIME`] after the last entries.
 
 use std::{pin::pin, time::Duration};
 
@@ -95,7 +95,9 @@ where
 
     fn send(&mut self, append: Append) {
         self.held = None;
-        self.due_at = Instant::now() + GATHER_TIME;
+        if !append.entries.is_empty() {
+            self.due_at = Instant::now() + GATHER_TIME;
+        }
         self.committed = append.leader_commit.map_or(0, |last| last.index);
         self.replies.push_back((self.send)(append));
     }

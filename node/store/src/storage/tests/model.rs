@@ -89,6 +89,7 @@ fn reads_and_scans_agree_with_a_map_across_checkpoints_and_crashes() {
 
             match rng.random_range(0..30) {
                 0 => disk.finish_checkpoint().unwrap(),
+                4 => disk.settle_while_serving().unwrap(),
                 1 => {
                     let last = entry_at(index / 2, Bytes::new()).log_id;
                     lock(&disk.log).record(JournalRecord::Purged(last.into()));

@@ -3,7 +3,7 @@
 //! Both keep their data in `TMPDIR`, and each client runs on the host of its server. The case
 //! prints its figures as they arrive, and fails at the end if one misses its aim.
 
-use std::{env, net::TcpStream, path::PathBuf, time::Duration};
+use std::{cell::Cell, env, net::TcpStream, path::PathBuf, time::Duration};
 
 use anyhow::{Context, ensure};
 use opus_harness::{poll_for, scaled};
@@ -441,25 +441,37 @@ async fn calls_per_s(
     Ok(f64::from(calls) / begun.elapsed().as_secs_f64())
 }
 
-/// Returns the time from `crash` until a write through `door` succeeds again.
+/// Returns the longest time without a write through `door`, until one succeeds after `crash`.
 async fn pause_s(
     mut door: Door,
     crash: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<f64> {
     door.call(Operation::Write).await?;
-    let begun = Instant::now();
-    crash.await?;
+    let has_ended = Cell::new(false);
+    let crash = async { crash.await.map(|()| has_ended.set(true)) };
 
-    let write = async || {
-        timeout(ATTEMPT, door.call(Operation::Write))
-            .await
-            .ok()?
-            .ok()
+    // A node that is stopped serves on for a while.
+    let write = async {
+        let (mut written_at, mut longest) = (Instant::now(), Duration::ZERO);
+        loop {
+            let is_last = has_ended.get();
+            let call = async || {
+                timeout(ATTEMPT, door.call(Operation::Write))
+                    .await
+                    .ok()?
+                    .ok()
+            };
+            let written = poll_for(scaled(PATIENCE), call).await;
+            written.context("writes do not resume")?;
+
+            longest = longest.max(written_at.elapsed());
+            written_at = Instant::now();
+            if is_last {
+                return anyhow::Ok(longest.as_secs_f64());
+            }
+        }
     };
-    poll_for(scaled(PATIENCE), write)
-        .await
-        .context("writes do not resume")?;
-    Ok(begun.elapsed().as_secs_f64())
+    Ok(tokio::try_join!(crash, write)?.1)
 }
 
 async fn latency_ms(
