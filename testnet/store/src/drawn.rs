@@ -55,13 +55,22 @@ pub fn run_seed(seed: u64, staleness_ms: u64) -> Result<usize, SeedFailure> {
         world.set_links(Duration::from_millis(10), 0);
         let has_recovered = world.settle(RECOVERY_TIME).await && read_all(&world, &history).await;
 
-        if !has_recovered && faults.has_hidden_a_rollback && have_all_stopped(&world).await {
-            // No host could know that the others had forgotten writes.
-            Ok(history.len())
-        } else if !history.is_linearizable() {
+        // After a rollback without a mark, hosts may serve until they meet one that knows better.
+        // Then all must stop, unless a restore has replaced their generation.
+        let (calls, current) = (history.len(), world.group_at(0));
+        let has_stopped = !has_recovered
+            && faults.rolled_back.contains(&current)
+            && have_all_stopped(&world).await;
+        for &group in &faults.rolled_back {
+            if group != current || has_stopped {
+                history.excuse(group);
+            }
+        }
+
+        if !history.is_linearizable() {
             Err(SeedFailure::NotLinearizable(format!("{world:?}")))
-        } else if has_recovered {
-            Ok(history.len())
+        } else if has_recovered || has_stopped {
+            Ok(calls)
         } else {
             let view = world.call(0, async |caller| Ok(caller.show().await)).await;
             Err(SeedFailure::NoRecovery(format!("{world:?}\n{view:?}")))

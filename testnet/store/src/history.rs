@@ -75,6 +75,11 @@ impl History {
             .push(operation);
     }
 
+    /// Leaves a generation out of the verdict.
+    pub(crate) fn excuse(&self, group: u64) {
+        lock(&self.keys).retain(|(own, _), _| *own != group);
+    }
+
     pub(crate) fn len(&self) -> usize {
         lock(&self.keys).values().map(Vec::len).sum()
     }

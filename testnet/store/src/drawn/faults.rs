@@ -76,7 +76,8 @@ const ACTS: [Act; 12] = [
 pub(super) struct Faults<'a> {
     world: &'a Arc<StoreWorld>,
     history: &'a History,
-    pub(super) has_hidden_a_rollback: bool,
+    /// The groups in which a rollback has left no mark.
+    pub(super) rolled_back: Vec<u64>,
 }
 
 impl<'a> Faults<'a> {
@@ -84,7 +85,7 @@ impl<'a> Faults<'a> {
         Self {
             world,
             history,
-            has_hidden_a_rollback: false,
+            rolled_back: Vec::new(),
         }
     }
 
@@ -186,7 +187,7 @@ impl<'a> Faults<'a> {
                 }
             }
             Act::RollBackUnseen => {
-                self.has_hidden_a_rollback = true;
+                self.rolled_back.push(world.group_at(0));
                 world.replace_file(host, backup);
             }
             Act::LoseMajority => self.lose_all_but(host).await?,
