@@ -40,7 +40,7 @@ pub use self::{
     app::{StoreApp, StoreId},
     caller::Caller,
     environment::{Environment, LinkError, StoreFile, StoreLane},
-    space::reservation_of,
+    space::RESERVE_FACTOR,
     storage::{
         is_damage,
         stopped::{RestoredCopy, StoppedExport},

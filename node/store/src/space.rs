@@ -5,8 +5,10 @@
 
 use std::ops::RangeInclusive;
 
-/// Below this, the outcomes of writes and the largest calls would not fit.
-const RESERVATION_BYTES_MIN: u64 = 24 << 20;
+/// A store reserves this multiple of its quota.
+pub const RESERVE_FACTOR: u64 = 3;
+/// A smaller store plans as if it had this much, since outcomes and the largest calls need it.
+const PLANNED_BYTES_MIN: u64 = 24 << 20;
 /// A log is compacted above half the quota, within these limits.
 const LOG_BYTES_MIN: u64 = 16 << 10;
 const LOG_BYTES_MAX: u64 = 8 << 20;
@@ -30,11 +32,6 @@ pub(crate) struct Unsaved {
     pub(crate) memory: u64,
     /// The most that a checkpoint would copy, if no two changed rows shared a page.
     pub(crate) pages: u64,
-}
-
-/// The disk that the files of a store with this quota may take, bytes.
-pub fn reservation_of(quota: u64) -> u64 {
-    quota.saturating_mul(3).max(RESERVATION_BYTES_MIN)
 }
 
 impl Space {
@@ -79,7 +76,8 @@ impl Space {
     /// A store may exceed a quota that has been lowered.
     fn spare(self) -> u64 {
         let rows = self.used.min(self.quota).saturating_mul(2);
-        reservation_of(self.quota).saturating_sub(rows)
+        let reserved = self.quota.saturating_mul(RESERVE_FACTOR);
+        reserved.max(PLANNED_BYTES_MIN).saturating_sub(rows)
     }
 }
 

@@ -24,7 +24,7 @@ use opus_config::{
     wall_clock,
 };
 use opus_core::OverlayId;
-use opus_store::{StoreApp, StoreFile, StoreId, reservation_of};
+use opus_store::{RESERVE_FACTOR, StoreApp, StoreFile, StoreId};
 use opus_transport::task::lock;
 
 use crate::sys;
@@ -115,7 +115,7 @@ impl StoreFiles {
         promised.retain(|_, (_, until)| now < *until);
         self.check_room(&promised, overlay, bytes_max)?;
 
-        let bytes = reservation_of(bytes_max);
+        let bytes = bytes_max.saturating_mul(RESERVE_FACTOR);
         promised.insert(overlay, (bytes, now + PROMISE_TIME));
         Ok(())
     }
@@ -130,7 +130,7 @@ impl StoreFiles {
         let lacking = |overlay, bytes: u64| {
             bytes.saturating_sub(reserved.get(&overlay).copied().unwrap_or(0))
         };
-        let needed = lacking(overlay, reservation_of(bytes_max));
+        let needed = lacking(overlay, bytes_max.saturating_mul(RESERVE_FACTOR));
         let others = promised.iter().filter(|&(&other, _)| other != overlay);
         let others = others.map(|(&other, &(bytes, _))| lacking(other, bytes));
 
@@ -147,7 +147,7 @@ impl StoreFiles {
             .check_room(&lock(&self.promised), store.overlay, bytes_max)
             .is_ok()
         {
-            lock(&self.founded).insert(store, reservation_of(bytes_max));
+            lock(&self.founded).insert(store, bytes_max.saturating_mul(RESERVE_FACTOR));
         }
     }
 
@@ -241,7 +241,7 @@ impl StoreFiles {
             }
 
             let current = app.filter(|app| is_in_use && app.id() == file.store);
-            let reservation = current.map_or(0, |app| reservation_of(app.table.bytes_max));
+            let reservation = current.map_or(0, |app| RESERVE_FACTOR * app.table.bytes_max);
             unwritten_bytes += reservation.saturating_sub(file.bytes);
 
             let founded = lock(&self.founded).get(&file.store).copied();

@@ -105,9 +105,6 @@ fn member_that_is_slower_than_the_writes_lets_no_log_grow() {
             set_many(&world, 0..1, 250_000).await;
         }
         let bytes = world.file(leader).unwrap().bytes();
-        assert!(
-            bytes as u64 <= opus_store::reservation_of(1 << 20),
-            "{bytes}"
-        );
+        assert!(bytes <= 24 << 20, "{bytes}");
     });
 }
