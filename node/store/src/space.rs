@@ -12,11 +12,10 @@ const PLANNED_BYTES_MIN: u64 = 24 << 20;
 /// A log is compacted above half the quota, within these limits.
 const LOG_BYTES_MIN: u64 = 16 << 10;
 const LOG_BYTES_MAX: u64 = 8 << 20;
-/// A checkpoint follows when the journal has a sixteenth of the quota, within these limits.
-const JOURNAL_BYTES_MIN: u64 = 16 << 10;
-const JOURNAL_BYTES_MAX: u64 = 16 << 20;
-/// The same for the memory of changed rows. The more of them, the more share a page.
-const CHANGES_BYTES_MAX: u64 = 32 << 20;
+/// A checkpoint follows when the journal has a sixteenth of the quota, within these limits. The
+/// upper one also bounds the memory of changed rows. The more of them, the more share a page.
+const UNSAVED_BYTES_MIN: u64 = 16 << 10;
+const UNSAVED_BYTES_MAX: u64 = 32 << 20;
 
 /// The quota of a store, and the part of it that is used.
 #[derive(Clone, Copy, Debug)]
@@ -64,8 +63,8 @@ impl Space {
         let room = (5 * eighth).saturating_sub(2 * log_bytes).max(eighth);
 
         unsaved.pages.min(2 * self.used) > room
-            || unsaved.memory > CHANGES_BYTES_MAX
-            || unsaved.journal > (self.quota / 16).clamp(JOURNAL_BYTES_MIN, JOURNAL_BYTES_MAX)
+            || unsaved.memory > UNSAVED_BYTES_MAX
+            || unsaved.journal > (self.quota / 16).clamp(UNSAVED_BYTES_MIN, UNSAVED_BYTES_MAX)
     }
 
     /// Whether a snapshot of this size can arrive beside rows of `earlier` bytes.

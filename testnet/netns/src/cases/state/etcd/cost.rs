@@ -7,7 +7,7 @@ use crate::{Bed, usage::cost_of};
 
 /// The systems take turns. All writes together outlast the longest time between two checkpoints.
 const ROUNDS: u32 = 6;
-const WRITES: u32 = 10_000;
+const WRITES: u32 = 13_000;
 const KILOBYTES_MAX: f64 = 14.0;
 
 pub(super) async fn compare(
