@@ -23,6 +23,9 @@
 //! | 16 | close | 0: unknown session; 1: stopping; 2: unused; 3: no path; otherwise a violation |
 //! | 17 | pong | the value of the last `ping` |
 //! | 18 | report | milliseconds to the sender's nearest relay. Extra: 0, 0, and flags |
+//!
+//! The services 0, 1 and 2 stand for a transfer, the machine, and its LAN. For the last one, the
+//! body of `open for` is the destination.
 
 use core::net::{IpAddr, Ipv6Addr, SocketAddr};
 

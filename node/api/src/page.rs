@@ -31,6 +31,7 @@ pub mod metrics;
 mod network;
 mod nodes;
 pub mod overview;
+mod reach;
 mod running;
 #[cfg(any(test, feature = "testing"))]
 pub mod sample;
@@ -75,6 +76,7 @@ pub fn render(status: &Status, overview: &Overview, now_s: u64) -> String {
                     (summary(status))
                     (machines::section(overview, &index, now_s))
                     (running::section(&overview.running))
+                    (reach::section(&overview.reach, &overview.machines))
                     (network::section(status, overview, &index))
                     (trees::section(overview, &index))
                     (chart::section(&overview.history))

@@ -62,6 +62,7 @@ mod overview;
 mod ping;
 mod plan;
 mod prices;
+mod reach;
 mod refresh;
 mod request_counts;
 pub mod room;
@@ -347,6 +348,12 @@ async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
         }
         Request::AppRefresh(params, reply) => reply.end(refresh::refresh(ctx, &params.app).await),
         Request::CrowdShow(params, reply) => reply.end(crowd::show(ctx, &params.app).await),
+        Request::ReachShow(_, reply) => reply.ok(&reach::show(ctx)),
+        Request::ReachAllow(params, reply) => reply.end(reach::allow(ctx, params).await),
+        Request::ReachRoute(params, reply) => reply.end(reach::route(ctx, conn, params).await),
+        Request::ReachNames(params, reply) => reply.end(reach::names(ctx, params).await),
+        Request::ReachFind(params, reply) => reply.end(reach::find(ctx, params).await),
+        Request::ReachAttach(_, reply) => reach::attach(ctx, reply).await,
         Request::NodeRelay(_, reply) => reply.end(status::relay(ctx).await),
         Request::NodePing(params, reply) => reply.end(ping::ping(ctx, role, params).await),
         Request::StateGet(params, reply) => reply.end(program.get(params).await),

@@ -108,9 +108,15 @@ pub(super) enum Command {
     App(AppArgs),
     /// List the short names of applications, pin one here, or give it to another owner
     Name(NameArgs),
+    /// Open ports of this machine, or its LAN, to other machines; or list the rules
+    Allow(super::allow::AllowArgs),
+    /// Let all programs reach machines as NAME.opus, add a machine's LAN, or list the names
+    Reach(super::reach::ReachArgs),
+    /// Reach machines and services through SOCKS5 or HTTP, without root
+    Proxy(super::forward::proxy::ProxyArgs),
     /// Offer a local server to the network as a service
     Share(ShareArgs),
-    /// Listen on local ports, and forward their clients to a service
+    /// Listen on local ports, and forward their clients to a service or a machine
     Forward(ForwardArgs),
     /// List, add or remove the URLs at which this node serves services to browsers
     Gateway(GatewayArgs),

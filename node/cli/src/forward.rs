@@ -1,9 +1,10 @@
-//! `forward`: listens on local ports, and carries their clients to a service through tunnels.
+//! `forward`: listens on local ports, and carries their clients to a service or a machine.
 //!
 //! The command binds the ports itself, because the node opens no address on behalf of a program.
 
 pub(super) mod access;
 mod opener;
+pub(super) mod proxy;
 mod report;
 mod stdio;
 mod tcp;
@@ -20,9 +21,9 @@ use std::{
 use clap::Args;
 use opus_ipc::{
     client::{Client, retry},
-    message::{NodeStatus, Proto, ShareKeep, TunnelOpen},
+    message::{NodeStatus, Proto, ShareKeep, TunnelOpen, reach::ReachFind},
 };
-use opus_runtime::tunnel::{ReplySocket, listen, raise_file_limit};
+use opus_runtime::tunnel::{ReplySocket, Tunnels, listen, raise_file_limit};
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -49,9 +50,9 @@ const LAST_ATTEMPT: Duration = Duration::from_secs(1);
 /// Options of `forward`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct ForwardArgs {
-    /// The service: NAME or NAME.OWNER
+    /// The service or the machine: NAME, NAME.OWNER, NAME.opus, or an address in an added LAN
     app: String,
-    /// Ports of the service: 8080, 6000-6010, or 9000:8080 to listen on 9000 (0: any); add /udp for
+    /// Its ports: 8080, 6000-6010, or 9000:8080 to listen on 9000 (0: any); add /udp for
     /// UDP. 0 alone leads from any port to the service's first. - or -:22 connects standard input
     /// and output instead
     // Apart from the others, because a list that allows hyphens would swallow the options after it.
@@ -83,6 +84,27 @@ impl ForwardArgs {
         }
         self.access.permit()?;
         check_distinct(&ports)
+    }
+
+    /// Returns what the tunnels lead to, in a form whose meaning cannot change.
+    async fn destination(&self, client: &Client) -> Result<String, Failure> {
+        let tcp_port = |port: &PortMap| {
+            if port.proto == Proto::Tcp {
+                port.target
+            } else {
+                0
+            }
+        };
+        let query = ReachFind {
+            name: self.app.clone(),
+            ports: self.ports().iter().map(tcp_port).collect(),
+        };
+        let is_for_service = self.access.is_given() || self.ports().iter().any(|it| it.target == 0);
+        if !is_for_service && let Some(host) = client.call(&query).await?.host {
+            return Ok(host);
+        }
+        let name = opus_reach::without_zone(&self.app).unwrap_or(&self.app);
+        self.access.enter(client, name).await
     }
 
     fn ports(&self) -> Vec<PortMap> {
@@ -136,7 +158,7 @@ pub(super) fn forward(global: &Global, args: &ForwardArgs) -> Result<Exit, Failu
     }
     session::run_to(io::stderr(), global, &args.session, async |session| {
         let client = session.connect().await?;
-        let app = args.access.enter(&client, &args.app).await?;
+        let app = args.destination(&client).await?;
         session.event("ready", json!({"app": app, "listen": ["-"]}), "");
         let opener = Opener::new(client, Reporter::new(session, true));
         match stdio::serve(&opener, &target_of(&app, args.ports()[0])).await {
@@ -151,7 +173,7 @@ pub(super) fn forward(global: &Global, args: &ForwardArgs) -> Result<Exit, Failu
 pub(super) async fn to_kept(client: &Client, args: &ForwardArgs) -> Result<ShareKeep, Failure> {
     Ok(ShareKeep {
         kind: "forward".to_owned(),
-        app: args.access.enter(client, &args.app).await?,
+        app: args.destination(client).await?,
         ports: args.ports().iter().map(ToString::to_string).collect(),
         options: vec![format!("--listen={}", args.listen)],
     })
@@ -164,7 +186,7 @@ pub(super) async fn serve(session: &Session, args: &ForwardArgs) -> Result<(), F
     let ports = args.ports();
     let listeners = ports.iter().map(|&port| bind(args, port));
     let listeners = listeners.collect::<Result<Vec<_>, _>>()?;
-    let app = args.access.enter(&client, &args.app).await?;
+    let app = args.destination(&client).await?;
     let opener = Arc::new(Opener::new(client.clone(), Reporter::new(session, false)));
     let (mut addresses, mut lines) = (Vec::new(), Vec::new());
     for ((listener, at), &port) in listeners.into_iter().zip(&ports) {
@@ -179,6 +201,10 @@ pub(super) async fn serve(session: &Session, args: &ForwardArgs) -> Result<(), F
     }
     let fields = json!({"app": app, "listen": addresses});
     session.event("ready", fields, &lines.join("\n"));
+    if Tunnels::is_host(&app) {
+        // Its rules may change at any time, and each refusal names its cause.
+        return watch_node(&client, session.patience()).await;
+    }
     tokio::spawn(suggest_share(client.clone(), app.clone(), ports));
     tokio::select! {
         lost = watch_node(&client, session.patience()) => lost,

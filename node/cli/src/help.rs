@@ -27,6 +27,10 @@ const GROUPS: &[Group] = &[
         commands: &["backup", "restore"],
     },
     Group {
+        heading: "Reach machines",
+        commands: &["reach", "allow", "proxy"],
+    },
+    Group {
         heading: "Share servers and host sites",
         commands: &["share", "forward", "shares", "deploy", "gateway"],
     },

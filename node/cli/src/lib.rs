@@ -6,6 +6,7 @@
 //! can obtain everything that they show.
 
 mod access;
+mod allow;
 mod app_args;
 mod apps;
 mod args;
@@ -51,6 +52,7 @@ mod places;
 mod prices;
 mod progress;
 mod publish;
+mod reach;
 mod receive;
 mod resolve;
 mod run;
@@ -219,6 +221,9 @@ fn dispatch(cli: &Cli, output: &mut Output) -> Result<Exit, Failure> {
         Command::Forward(args) if args.keep => blocking(shares::keep_forward(global, args, output)),
         Command::Share(args) => share::share(global, args),
         Command::Forward(args) => forward::forward(global, args),
+        Command::Allow(args) => blocking(allow::allow(global, args, output)),
+        Command::Reach(args) => reach::reach(global, args, output),
+        Command::Proxy(args) => forward::proxy::proxy(global, args),
         Command::Send(args) => blocking(send::send(global, args, output)),
         Command::Receive(args) => receive::receive(global, args, output),
         Command::Bridge(args) => bridge::bridge(global, args),

@@ -422,12 +422,13 @@ fn show_machines<'a>(
             words::machine_path(machine, me).to_owned(),
             version.to_owned(),
             words::short_id(&machine.peer).to_owned(),
+            words::machine_host(machine),
             machine.groups.join(","),
         ]
     });
     table(
         to,
-        &["NAME", "STATE", "PATH", "VERSION", "PEER", "GROUPS"],
+        &["NAME", "STATE", "PATH", "VERSION", "PEER", "HOST", "GROUPS"],
         rows,
     )
 }

@@ -25,7 +25,7 @@ use super::{
     exit::{Exit, Failure},
     output::{Output, note, print_error},
     places::{STATE_DIR, is_system_node, view_of},
-    sources::run_flags,
+    sources::{run_flags, sudo_user_directories},
 };
 
 /// The options of commands that can install the service instead of running a node.
@@ -136,6 +136,40 @@ pub(super) fn uninstall_if_node(data_dir: &Path, pid: Option<u32>) -> Result<(),
     Ok(())
 }
 
+/// Lets systemd run the keeper of `reach on` for the node at `socket`, now and at each boot.
+pub(super) fn install_reach(socket: &Path) -> Result<(), Failure> {
+    let program = this_program()?;
+    if !crate::sys::belongs_to_root(&program) {
+        let path = program.display();
+        let message = format!("another user could replace {path}, which would then run as root");
+        return Err(Failure::failed(message).help(format!("sudo install {path} /usr/local/bin")));
+    }
+    let unit = systemd::reach_unit(&program, socket);
+    let unit = unit.map_err(|error| Failure::failed(error.to_string()))?;
+    Manager::find(Scope::System)?.start_reach(&unit)
+}
+
+/// Removes a keeper that does not start, and returns its complaint.
+pub(super) fn abandon_reach() -> Failure {
+    let log = manager::log_of("--unit", systemd::REACH_UNIT).unwrap_or_default();
+    let failure = Failure::failed(format!("names stay off, because this has failed:\n{log}"));
+    remove_reach().err().unwrap_or(failure)
+}
+
+pub(super) fn remove_reach() -> Result<(), Failure> {
+    Manager::find(Scope::System)?.remove_reach()
+}
+
+/// The data directory of the user who has called `sudo`.
+pub(super) fn data_dir_of_sudo_user() -> Option<PathBuf> {
+    let settings = view_of(&sources_of(sudo_user_directories()?)).ok()?;
+    settings.path(opus_config::keys::DATA_DIR.name)
+}
+
+fn this_program() -> Result<PathBuf, Failure> {
+    std::env::current_exe().map_err(Failure::cannot("find", "this program".as_ref()))
+}
+
 fn refuse_selectors(global: &Global) -> Result<(), Failure> {
     let given = [
         ("--network", global.network.is_some()),
@@ -227,8 +261,7 @@ fn uninstall(scope: Scope, output: &mut Output) -> Result<Exit, Failure> {
 
 fn unit(scope: Scope, config: &Config) -> Result<Unit, Failure> {
     let refused = |error: UnitError| Failure::failed(error.to_string());
-    let program =
-        std::env::current_exe().map_err(Failure::cannot("find", "this program".as_ref()))?;
+    let program = this_program()?;
     let mut unit = Unit::new(scope, &program, systemd::memory_bytes(config)).map_err(refused)?;
     // The user's instance of systemd lacks the shell's variables, and would find another identity.
     for variable in ["XDG_CONFIG_HOME", "XDG_DATA_HOME"] {

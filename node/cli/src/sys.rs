@@ -1,5 +1,7 @@
 //! Platform code: signals, files, socket options and the allocator.
 
+#[cfg_attr(not(target_os = "linux"), path = "sys/no_device.rs")]
+pub(crate) mod device;
 pub(crate) mod stdio;
 pub(crate) mod terminal;
 
@@ -7,14 +9,14 @@ pub(crate) use std::os::fd::AsFd;
 use std::{
     fs, io,
     net::UdpSocket,
-    os::unix::fs::{MetadataExt, fchown},
+    os::unix::fs::{MetadataExt, OpenOptionsExt, fchown},
     path::Path,
 };
 
 use rustix::{
     fs::{Access, Mode, access},
     net::sockopt,
-    process::umask,
+    process::{Pid, kill_process, umask},
 };
 pub(crate) use rustix::{io::Errno, process::Signal};
 
@@ -52,6 +54,27 @@ pub(crate) fn inherit_access(file: &fs::File, old: &fs::Metadata) -> io::Result<
     // Another group must not gain the rights of the old one.
     let mode = old.mode() & if has_group { 0o777 } else { 0o707 };
     file.set_permissions(opus_keys::sys::permissions(mode))
+}
+
+/// Opens or creates a file that no other user can open, and so cannot lock.
+pub(crate) fn open_private(path: &Path) -> io::Result<fs::File> {
+    let mut options = fs::File::options();
+    options.write(true).create(true).mode(0o600).open(path)
+}
+
+/// Whether only root can replace this file.
+pub(crate) fn belongs_to_root(path: &Path) -> bool {
+    path.ancestors()
+        .all(|part| fs::metadata(part).is_ok_and(|it| it.uid() == 0))
+}
+
+/// A number that tells this process's network from the others of the machine.
+pub(crate) fn network_namespace() -> u64 {
+    fs::metadata("/proc/self/ns/net").map_or(0, |namespace| namespace.ino())
+}
+
+pub(crate) fn terminate(pid: i32) {
+    Pid::from_raw(pid).and_then(|pid| kill_process(pid, Signal::TERM).ok());
 }
 
 pub(crate) fn let_all_read_new_files() {

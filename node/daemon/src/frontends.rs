@@ -83,12 +83,16 @@ pub(super) async fn open(
     dir: &StateDir,
     tunnels: Tunnels,
 ) -> Result<Frontends, RunError> {
-    if let Some(warning) = tunnels.open_entries(dir, &settings.current().network)? {
+    let mut changes = settings.watch();
+    let config = changes.borrow_and_update().clone();
+    let warnings = [
+        tunnels.open_entries(dir, &config.network)?,
+        tunnels.open_hosts(dir, config.frontends.reach_block)?,
+    ];
+    for warning in warnings.into_iter().flatten() {
         tracing::warn!("{warning}");
     }
     tunnel::raise_file_limit();
-    let mut changes = settings.watch();
-    let config = changes.borrow_and_update().clone();
     let names = match &config.frontends.names {
         Some(names) => {
             let server = names::start(names.clone(), tunnels.handle().clone()).await;

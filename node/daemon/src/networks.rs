@@ -25,10 +25,11 @@ const DIR: &str = "networks";
 const CLOSED: &str = "closed-";
 const KEYED: &str = "keyed-";
 
-/// The files that describe a network's applications and peers, without their extensions.
-const SCOPED: [&str; 8] = [
+/// The files that describe a network's applications, rules and peers, without their extensions.
+const SCOPED: [&str; 9] = [
     "anchors",
     "flows",
+    "hosts",
     "names",
     "permits",
     "shares",

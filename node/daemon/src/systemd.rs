@@ -14,7 +14,7 @@ use opus_runner::{COMPILER_SLOTS, MEMORY_PER_SLOT};
 pub use self::{
     installed::{DROP_IN, MARK, SYSTEM_UNITS, is_installed},
     notify::Notifier,
-    unit::{SYSUSERS, Unit, UnitError},
+    unit::{REACH_UNIT, SYSUSERS, Unit, UnitError, reach_unit},
 };
 pub use crate::sys::service::is_booted;
 

@@ -23,6 +23,7 @@ pub mod names;
 pub mod network;
 pub mod node;
 pub mod overlay;
+pub mod reach;
 pub mod refresh;
 pub mod relay;
 pub mod replicas;

@@ -16,7 +16,7 @@ pub const FEATURES: &[&str] = &[
     "last", "flush", "resume", "seq", "members", "to", "more", "keep", "standby", "ports", "names",
     "tunnel", "permit", "routes", "gaps", "forward", "shares", "private", "network", "content",
     "survey", "relay", "refresh", "crowd", "state", "machines", "audiences", "logins",
-    "transfers", "streams",
+    "transfers", "streams", "reach",
 ];
 
 /// The normative schema, which `ipc.schema` returns.
@@ -158,6 +158,12 @@ macro_rules! for_each_method {
                 transfers::TransferAccept => TunnelOpened;
             TransferConfirm, "transfer.confirm", App, none, call,
                 transfers::TransferConfirm => Empty;
+            ReachShow, "reach.show", App, none, shared, Empty => reach::ReachView;
+            ReachAllow, "reach.allow", Admin, none, call, reach::ReachAllow => reach::ReachView;
+            ReachRoute, "reach.route", Admin, none, call, reach::ReachRoute => reach::ReachView;
+            ReachNames, "reach.names", App, none, call, reach::ReachNames => reach::HostPage;
+            ReachFind, "reach.find", App, none, call, reach::ReachFind => reach::FoundHost;
+            ReachAttach, "reach.attach", Admin, none, tunnel, Empty => TunnelOpened;
         }
     };
 }
@@ -282,7 +288,10 @@ mod tests {
                 "network.amend",
                 "gateway.invite",
                 "gateway.visitors",
-                "gateway.revoke"
+                "gateway.revoke",
+                "reach.allow",
+                "reach.route",
+                "reach.attach"
             ]
         );
     }

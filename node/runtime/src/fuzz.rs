@@ -12,6 +12,7 @@ type Target = (&'static str, fn(&[u8]) -> bool);
 
 /// The targets of this crate.
 pub const TARGETS: &[Target] = &[
+    ("device_frames", opus_reach::fuzz),
     ("direct_wire", crate::direct::fuzz::records),
     ("kademlia_records", records),
     ("length_prefixes", length_prefixes),

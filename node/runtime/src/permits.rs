@@ -3,7 +3,10 @@
 //! The node stores only permits that were valid for it. The site manager verifies them again at
 //! each use, so an expired or revoked one does no harm and waits to be replaced.
 
-use std::sync::{Arc, Mutex};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex},
+};
 
 use opus_apps::Permit;
 use opus_config::state::{FileKind, Loaded, StateDir};
@@ -33,11 +36,15 @@ pub enum PermitScope {
     All,
     /// Those of one user.
     User(Option<u32>),
+    /// Those of admins: for the device of `reach on`, which all users share.
+    Admins,
 }
 
 #[derive(Debug, Default)]
 struct StoreState {
     permits: Mutex<Vec<(Option<u32>, Permit)>>,
+    /// The users that were admins when they last showed a permit, besides root.
+    admins: Mutex<BTreeSet<u32>>,
     /// Locked during a write. `None`: the file is unreadable or of a newer release, and stays.
     dir: Mutex<Option<StateDir>>,
     /// Why the permits are not on disk.
@@ -47,6 +54,8 @@ struct StoreState {
 #[derive(Serialize, Deserialize)]
 struct StoredPermit {
     uid: Option<u32>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    admin: bool,
     /// Hexadecimal.
     permit: String,
 }
@@ -74,8 +83,10 @@ impl PermitStore {
         let stored: Vec<StoredPermit> = serde_json::from_slice(&payload).unwrap_or_default();
         let permits = stored.iter().take(PERMITS_MAX);
         let permits = permits.filter_map(|it| Some((it.uid, it.permit.parse().ok()?)));
+        let admins = stored.iter().filter_map(|it| it.uid.filter(|_| it.admin));
         Self(Arc::new(StoreState {
             permits: Mutex::new(permits.collect()),
+            admins: Mutex::new(admins.collect()),
             dir: Mutex::new(Some(dir.clone())),
             failure: Mutex::default(),
         }))
@@ -97,12 +108,22 @@ impl PermitStore {
 
     /// The encoded permits for one service, newest first.
     pub fn of_service(&self, service: OverlayId, scope: PermitScope) -> Vec<Vec<u8>> {
-        let permits = lock(&self.0.permits);
-        let usable = permits.iter().rev().filter(|(user, permit)| {
-            permit.overlay() == service
-                && (user.is_none() || [PermitScope::All, PermitScope::User(*user)].contains(&scope))
-        });
+        let (permits, admins) = (lock(&self.0.permits), lock(&self.0.admins));
+        let is_usable = |uid: u32| match scope {
+            PermitScope::All => true,
+            PermitScope::User(user) => user == Some(uid),
+            PermitScope::Admins => uid == 0 || admins.contains(&uid),
+        };
+        let usable = (permits.iter().rev())
+            .filter(|(user, permit)| permit.overlay() == service && user.is_none_or(is_usable));
         usable.map(|(_, permit)| permit.encode()).collect()
+    }
+
+    /// Records the role of a user who is about to show a permit.
+    pub fn set_admin(&self, uid: Option<u32>, is_admin: bool) {
+        let mut admins = lock(&self.0.admins);
+        admins.retain(|&known| Some(known) != uid);
+        admins.extend(uid.filter(|_| is_admin));
     }
 
     /// Stores a verified permit, unless the user has one that lasts as long. Without `uid`, it is
@@ -119,6 +140,7 @@ impl PermitStore {
         let Some(dir) = &*dir else { return };
         let stored = |(uid, permit): &(Option<u32>, Permit)| StoredPermit {
             uid: *uid,
+            admin: uid.is_some_and(|uid| lock(&self.0.admins).contains(&uid)),
             permit: permit.to_string(),
         };
         let stored: Vec<StoredPermit> = lock(&self.0.permits).iter().map(stored).collect();

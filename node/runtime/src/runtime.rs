@@ -193,10 +193,9 @@ impl Runtime {
         let seed = parts.seed;
         let keys = Keys::new(me, parts.machines.site.keys_max);
         let (datagrams, received) = open_datagrams(&mut parts, clock);
-        let network = &parts.options.network;
         let secret = secret_of(&parts.keypair).ok_or(StartError::Identity)?;
         let epoch = parts.machines.probe.epoch;
-        configure_signers(&mut parts.machines, network, secret);
+        configure_signers(&mut parts.machines, &parts.options.network, secret);
         let (mut parts, roster) = close_network(parts, me);
         let authority = parts.machines.authority;
         let prices = std::mem::take(&mut parts.machines.prices);
@@ -241,6 +240,7 @@ impl Runtime {
             guard: parts.guard,
             gatekeeper: parts.gatekeeper,
             roster_revision: None,
+            roster_view: handle.roster_sender(),
             datagrams,
             peers: PeerTable::new(),
             hint: Hint::default(),
@@ -385,6 +385,7 @@ fn start_swarm(
     options: &NetOptions,
 ) -> Result<(Swarm<Behaviour>, LimitState), StartError> {
     let transport = opus_transport::net::contain::contained(transport);
+    let transport = opus_transport::net::own_device::without_device(transport);
     let mut swarm = Swarm::new(transport, behaviour, peer, swarm_config(options));
     let mut listeners = Vec::new();
     for address in &options.listen {

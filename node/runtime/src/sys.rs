@@ -1,5 +1,6 @@
-//! Platform code: memory use, `splice`, and the kernel's sockets.
+//! Platform code: memory use, `splice`, the TUN device, and the kernel's sockets.
 
+pub mod device;
 pub(crate) mod diag;
 pub(crate) mod listeners;
 pub(crate) mod pipe;
@@ -11,6 +12,8 @@ use std::{
     net::{SocketAddr, UdpSocket},
     path::Path,
 };
+
+pub use self::diag::abort_connections;
 
 pub const IS_LINUX: bool = cfg!(target_os = "linux");
 

@@ -12,7 +12,7 @@
 //!
 //! Tunnels reach only the ports that a replica has registered. For programs that the node started,
 //! they reach only the ports that the node opened for them. The links of `transfers.rs` reach only
-//! a program that asks for them.
+//! a program that asks for them, and `reach/server.rs` only the ports that a rule allows.
 //!
 //! Every client passes `program::reach`, which gets the site manager's verdict on the client's node
 //! before it connects to a private service.
@@ -38,6 +38,7 @@ mod probe;
 mod program;
 mod proxy;
 mod proxy_header;
+mod reach;
 mod reply_socket;
 mod serve;
 mod sessions;
@@ -56,7 +57,7 @@ use std::{
     time::Duration,
 };
 
-use opus_core::{NodeId, OverlayId};
+use opus_core::{Contact, NodeId, OverlayId};
 use opus_ipc::tunnel::Tunnel;
 pub use opus_member::{LinkError, LoginToken, TokenHash};
 use opus_places::Claimant;
@@ -89,6 +90,7 @@ pub use self::{
     logins::{LOGIN_PATH, LoginDoor, LoginError},
     probe::probe,
     proxy_header::PROXY_HEADER_LOCAL,
+    reach::{Destination, HostFailure, HostList, HostRequest, local_subnets, outer_address},
     reply_socket::{Asker, ReplySocket},
     serve::serve,
     socket::{accept, listen, prepare},
@@ -127,6 +129,7 @@ struct TunnelState {
     entries: EntryFile,
     logins: LoginCache,
     transfers: transfers::TransferDesk,
+    reach: reach::ReachState,
 }
 
 /// The client of a connection, as far as its replica's node knows it.
@@ -334,6 +337,33 @@ impl Tunnels {
 
     pub fn clients(&self) -> &Arc<Clients> {
         &self.shared.clients
+    }
+
+    /// Opens a channel that is for `node` itself. With `is_direct`, it waits for a path without a
+    /// circuit relay. Has no timeout.
+    async fn open_channel(
+        &self,
+        node: NodeId,
+        target: Target,
+        address: Option<SocketAddr>,
+        is_direct: bool,
+    ) -> Result<Reached, Unreached> {
+        let (handle, shared) = (&self.handle, &self.shared);
+        let mut tunnel =
+            (shared.outbound).to(handle, &shared.clients.budget, &shared.sessions, node);
+        let is_good = |via| via == Via::Direct || (via == Via::Relay && !is_direct);
+        if !is_good(*tunnel.path.borrow()) {
+            handle.order(move |core| core.learn_addresses(node));
+        }
+        (tunnel.find_path(handle, &Contact::bare(node), target, is_good)).await?;
+
+        let channel = tunnel.muxer.open(target, address).await?;
+        Ok(Reached {
+            node,
+            path: tunnel.path,
+            end: Box::new(channel.counted(handle.traffic(), dial::payload_for(node))),
+            service: None,
+        })
     }
 
     /// Connects to the replicas at one node. Has no timeout.

@@ -78,7 +78,7 @@ async fn guestbook_page_runs_as_written() {
 }
 
 #[tokio::test]
-#[ignore = "needs namespaces, ffmpeg, curl, pip"]
+#[ignore = "needs routers, ffmpeg, curl, pip, ssh, /usr/sbin/sshd"]
 async fn readme_runs_as_written() {
     let bench = Bench::new();
     let mut probe = Namespaces::ALL.command();
@@ -91,7 +91,7 @@ async fn readme_runs_as_written() {
         "this test needs network namespaces with veth: {probe:?}"
     );
     require_built("opus-live");
-    require_programs(&["ffmpeg", "curl"]);
+    require_programs(&["ffmpeg", "curl", "ssh"]);
     require(&bench, HAS_PYTHON).await;
 
     let (examples, program) = readme_examples();

@@ -17,6 +17,7 @@ pub mod greeting;
 pub(crate) mod keep;
 pub(crate) mod layers;
 pub mod limits;
+pub mod own_device;
 pub mod peers;
 pub mod protocols;
 pub mod quic;

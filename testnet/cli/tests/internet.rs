@@ -240,6 +240,24 @@ fn ssh_survives_an_outage() {
 }
 
 #[test]
+#[ignore = "needs routers, curl, setpriv; only waits"]
+fn only_allowed_ports_answer_by_name() {
+    passes_beside_others("name-ports");
+}
+
+#[test]
+#[ignore = "needs routers, curl, ping, setpriv; only waits"]
+fn the_guide_moves_an_office_from_a_vpn() {
+    passes_beside_others("name-office");
+}
+
+#[test]
+#[ignore = "needs routers, chromium, dig, git, ping, pg_ctlcluster, rsync, /usr/sbin/sshd"]
+fn everyday_programs_work_by_name() {
+    passes_beside_others("name-programs");
+}
+
+#[test]
 #[ignore = "needs routers; measures time"]
 fn download_does_not_delay_a_relayed_echo() {
     passes("echo-relayed");

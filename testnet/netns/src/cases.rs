@@ -16,6 +16,7 @@ mod lending;
 mod limits;
 mod lines;
 mod lossy;
+mod machines;
 mod neighbour;
 mod network;
 mod operators;
@@ -156,6 +157,22 @@ cases! {
         "ssh continues after outages of 90 s, of the client's line and of the server's";
     "ssh-relayed", 5, ssh::relayed,
         "the same between routers with random ports";
+    "name-ports", 10, machines::guards::ports,
+        "only allowed ports answer by name, failures are true, and `reach off` leaves no trace";
+    "name-office", 5, machines::guards::vpn,
+        "the guide moves an office from a VPN; its LAN lends no rights, and a removal cuts";
+    "name-programs", 60, machines::programs::everyday,
+        "ssh, rsync, git, psql, dig and Chromium work by name, and so do `proxy` and services";
+    "name-outage", 5, machines::outage,
+        "`ssh nas.opus` continues after an outage of 90 s";
+    "name-dead-path", 5, machines::dead_path,
+        "it continues over a detour when the direct path dies";
+    "name-lossy-path", 5, machines::lossy_path,
+        "the same when that loses 20 %";
+    "name-lossy", 1, machines::speed::lossy,
+        "by name, Opus is level with WireGuard without loss, and ahead with it";
+    "name-cost", 1, machines::speed::cost,
+        "the device costs little more than `forward`, and less than wireguard-go";
     "no-path", 135, sessions::no_path,
         "after 120 s without a path, both ends see a reset, and `forward` names the cause";
     "end-restart", 5, sessions::restart,

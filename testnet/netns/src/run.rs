@@ -28,7 +28,14 @@ const SOAK: &str = "soak";
 const CONFERENCE: &str = "conference";
 
 /// The cases that run only by name, because they need a release build.
-const MEASUREMENTS: [&str; 4] = ["town-cpu", "state-etcd", "send-speed", "send-large"];
+const MEASUREMENTS: [&str; 6] = [
+    "town-cpu",
+    "state-etcd",
+    "send-speed",
+    "send-large",
+    "name-lossy",
+    "name-cost",
+];
 
 /// Link to the program that is tested.
 pub(crate) const NODE: &str = "/run/opus-node";

@@ -10,8 +10,10 @@ use opus_netns::Options;
 pub const LOSSY: &[&str] = &["lossy-stream", "lossy-download"];
 /// `send` beside scp and rsync, and at a large scale.
 pub const FILES: &[&str] = &["send-speed", "send-large"];
+/// Connections by name beside wireguard-go and `forward`.
+pub const REACH: &[&str] = &["name-lossy", "name-cost"];
 
-/// Options of `lossy` and `files`.
+/// Options of `lossy`, `files` and `reach`.
 #[derive(Args, Clone, Debug)]
 pub struct LineOptions {
     /// The opus-node to measure [default: the one next to this program]

@@ -61,6 +61,9 @@ enum Task {
     /// Compare `send` with scp and rsync; exits with 1 if a limit is missed. Needs 21 GB in TMPDIR
     #[cfg(target_os = "linux")]
     Files(lines::LineOptions),
+    /// Compare `NAME.opus` with the wireguard-go in `OPUS_WIREGUARD`; exits with 1 at a miss
+    #[cfg(target_os = "linux")]
+    Reach(lines::LineOptions),
     /// Run a zenoh router for `relay`
     #[cfg(feature = "zenoh")]
     #[command(hide = true)]
@@ -118,6 +121,11 @@ fn main() -> ExitCode {
         },
         #[cfg(target_os = "linux")]
         Some(Task::Files(options)) => match lines::run(lines::FILES, options) {
+            Ok(code) => return code,
+            Err(error) => Err(error),
+        },
+        #[cfg(target_os = "linux")]
+        Some(Task::Reach(options)) => match lines::run(lines::REACH, options) {
             Ok(code) => return code,
             Err(error) => Err(error),
         },

@@ -228,6 +228,12 @@ impl HostedReplicas {
         self.choose_for(now, target, None, tried, clients)
     }
 
+    /// Whether a replica has the port of `target`, even if it takes no clients now.
+    pub fn has_port(&self, target: Target) -> bool {
+        let mut all = self.serving.values();
+        all.any(|it| it.spec.overlay == target.service && it.port_for(target).is_some())
+    }
+
     /// Like [`Self::choose`], but a known `client` keeps its replica unless that is overloaded.
     pub fn choose_for(
         &mut self,

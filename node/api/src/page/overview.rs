@@ -8,6 +8,7 @@ use opus_ipc::message::{
     crowd::PartnerLine,
     machines::{MachineLine, RunningApp},
     network::NetworkView,
+    reach::ReachView,
     survey::OverlayTree,
 };
 use opus_site::AppState;
@@ -22,6 +23,7 @@ pub struct Overview {
     pub(crate) machines: Vec<MachineLine>,
     pub(crate) apps: Vec<AppOverview>,
     pub(crate) running: Vec<RunningApp>,
+    pub(crate) reach: ReachView,
     /// Oldest first.
     pub(crate) history: Vec<PastRates>,
 }

@@ -175,6 +175,7 @@ pub fn overview(size: usize) -> Overview {
         down: 1_200_000,
     });
     Overview {
+        reach: opus_ipc::message::reach::ReachView::default(),
         nodes: nodes.collect(),
         closed: Some(closed),
         machines,

@@ -122,6 +122,7 @@ pub(super) async fn permit(
 
     let is_for_all = conn.peer.role == Role::Admin && !is_narrow;
     let uid = if is_for_all { None } else { conn.peer.uid };
+    (ctx.process.permits).set_admin(uid, conn.peer.role == Role::Admin);
     ctx.process.permits.keep(uid, permit).await;
     Ok(Empty {})
 }

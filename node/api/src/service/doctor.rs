@@ -25,6 +25,7 @@ mod overlays;
 mod paths;
 mod permits;
 mod published;
+mod reach;
 mod replicas;
 mod stores;
 mod tunnels;
@@ -70,6 +71,7 @@ pub(super) async fn quick(ctx: &ServiceCtx, disk: &DiskProbe) -> Result<Vec<Chec
         .ask(|core| core.paths().behind_full_relay())
         .await?;
     checks.extend(tunnels::check(&ctx.tunnels.paths(), blocked));
+    checks.extend(Box::pin(reach::checks(ctx)).await);
     checks.push(ctx.slow_clients.check(ctx.handle.clock().now()));
     checks.extend(clock::check(ctx).await?);
     checks.extend(files::all(ctx, disk).await);

@@ -35,6 +35,10 @@ impl AccessArgs {
         self.permit.as_deref().map(parse_permit).transpose()
     }
 
+    pub(super) const fn is_given(&self) -> bool {
+        self.permit.is_some() || self.key.is_some()
+    }
+
     /// Lets the node store the permit, and returns the full name of the service.
     ///
     /// Errors: there is no such service, or this user may not connect to it.

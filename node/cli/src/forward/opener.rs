@@ -6,7 +6,7 @@ use futures::future::{Either, select};
 use opus_ipc::{
     Code,
     client::{CallError, Client, TunnelEvents},
-    message::{TunnelEvent, TunnelOpen},
+    message::{Fault, Role, TunnelEvent, TunnelOpen},
     tunnel::Tunnel,
 };
 use tokio::{
@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::report::{NODE_STOPPED, Reporter};
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 
 /// Tunnels that are requested at once; further clients wait. Until its reply, each request counts
 /// against the 256 connections that the node allows a user.
@@ -87,19 +87,28 @@ impl Opener {
         target: &TunnelOpen,
         client: Option<SocketAddr>,
     ) -> Result<(Tunnel, FarEnd), Failure> {
+        Ok(self.try_open(target, client).await?)
+    }
+
+    /// Like [`Self::open`], with the code of a refusal.
+    pub(super) async fn try_open(
+        &self,
+        target: &TunnelOpen,
+        client: Option<SocketAddr>,
+    ) -> Result<(Tunnel, FarEnd), CallError> {
         let attempts = async {
             let _permit = self.opening.acquire().await;
             loop {
                 match self.request(target, client).await {
                     // No byte of the client has been sent, so repeating is safe.
                     Err(CallError::Lost(_) | CallError::Connect(_)) => sleep(RETRY_DELAY).await,
-                    done => return Ok(done?),
+                    done => return done,
                 }
             }
         };
         timeout(OPEN_TIMEOUT, attempts).await.unwrap_or_else(|_| {
             let message = format!("no reply from the node within {OPEN_TIMEOUT:?}");
-            Err(Failure::new(Exit::TimedOut, message))
+            Err(Fault::new(Code::Deadline, message).into())
         })
     }
 
@@ -143,7 +152,10 @@ impl Opener {
                 }
                 (opened, tunnel, Some(events))
             }
-            Err(CallError::Fault(fault)) if fault.code == Code::Denied => {
+            // A component may call only `tunnel.open`.
+            Err(CallError::Fault(fault))
+                if fault.code == Code::Denied && self.node.welcome().role == Role::Component =>
+            {
                 let (opened, tunnel) = self.node.tunnel(target).await?;
                 (opened, tunnel, None)
             }

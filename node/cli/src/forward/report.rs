@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 use opus_ipc::message::{Proto, TunnelOpen, Via};
+use opus_member::names::ID_PREFIX;
 use opus_transport::task::lock;
 use serde_json::json;
 use tokio::time::Instant;
@@ -92,9 +93,14 @@ impl Reporter {
     }
 }
 
-/// Names a port of a service.
+/// Names a port of a service or a machine.
 pub(super) fn describe(target: &TunnelOpen) -> String {
-    let app = &target.app;
+    // A machine's lasting name has its peer id.
+    let labels = target
+        .app
+        .split('.')
+        .filter(|it| !it.starts_with(ID_PREFIX));
+    let app = labels.collect::<Vec<_>>().join(".");
     match (target.port, target.proto.unwrap_or(Proto::Tcp)) {
         (None, Proto::Tcp) => format!("the first port of {app}"),
         (None, Proto::Udp) => format!("the first UDP port of {app}"),

@@ -7,7 +7,9 @@ use std::{
 };
 
 use opus_config::BaseDirectories;
-use opus_daemon::systemd::{DROP_IN, MARK, SYSTEM_UNITS, SYSUSERS, Scope, UNIT, Unit, is_booted};
+use opus_daemon::systemd::{
+    DROP_IN, MARK, REACH_UNIT, SYSTEM_UNITS, SYSUSERS, Scope, UNIT, Unit, is_booted,
+};
 
 use crate::exit::{Exit, Failure};
 
@@ -124,10 +126,7 @@ impl Manager {
                 Scope::System => "--unit",
                 Scope::User => "--user-unit",
             };
-            let mut journal = Command::new("journalctl");
-            let log = run(journal.args([unit, UNIT, "--lines=8", "--output=cat", "--quiet"]));
-            // A user may have no access to the journal.
-            let log = log.ok().filter(|log| !log.is_empty());
+            let log = log_of(unit, UNIT);
             let message = format!(
                 "the service is installed, but does not start; systemd keeps trying{}",
                 log.map_or_default(|log| format!(". Its log:\n{log}"))
@@ -136,8 +135,30 @@ impl Manager {
         })
     }
 
+    /// Writes, enables and starts the unit of `reach on`.
+    pub(super) fn start_reach(&self, unit: &str) -> Result<(), Failure> {
+        write(&self.dir.join(REACH_UNIT), unit)?;
+        self.systemctl(&["daemon-reload"])?;
+        self.systemctl(&["enable", REACH_UNIT])?;
+        self.systemctl(&["restart", REACH_UNIT]).map(drop)
+    }
+
+    /// Stops and removes that unit, if it exists. Its process takes back all that it has changed.
+    pub(super) fn remove_reach(&self) -> Result<(), Failure> {
+        let unit = self.dir.join(REACH_UNIT);
+        if unit.exists() && is_booted() {
+            self.systemctl(&["disable", "--now", REACH_UNIT])?;
+            // Fails if the unit has not failed.
+            drop(self.systemctl(&["reset-failed", REACH_UNIT]));
+            remove(&unit)?;
+            self.systemctl(&["daemon-reload"])?;
+        }
+        Ok(())
+    }
+
     /// Stops and disables the service, and removes its files. `false`: it was not installed.
     pub(super) fn remove(&self) -> Result<bool, Failure> {
+        self.remove_reach()?;
         // Fails if this instance of systemd is not running.
         let state = self.systemctl(&["show", "--property=ActiveState", "--value", UNIT]);
         let was_active = state.as_ref().is_ok_and(|state| state != "inactive");
@@ -188,6 +209,13 @@ impl Manager {
         let user = (self.scope == Scope::User).then_some("--user");
         run(Command::new("systemctl").args(user).args(args))
     }
+}
+
+/// The last lines of a unit's log. A user may have no access to the journal.
+pub(super) fn log_of(option: &str, unit: &str) -> Option<String> {
+    let mut journal = Command::new("journalctl");
+    let log = run(journal.args([option, unit, "--lines=8", "--output=cat", "--quiet"]));
+    log.ok().filter(|log| !log.is_empty())
 }
 
 pub(super) fn no_home() -> Failure {

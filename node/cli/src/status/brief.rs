@@ -8,6 +8,7 @@ use opus_ipc::{
     message::{
         Status,
         machines::{MachineLine, RunningApp},
+        reach::ReachView,
         relay::RelayStatus,
     },
 };
@@ -18,6 +19,7 @@ use crate::{dicast::node_count, output::columns};
 
 /// Rows of each list, so that the whole output fits 24 lines.
 const ROWS_MAX: usize = 6;
+const RULES_MAX: usize = 3;
 
 /// What the node knows about its network.
 #[derive(Debug)]
@@ -26,13 +28,18 @@ pub(super) struct Brief {
     machines: Option<Vec<MachineLine>>,
     apps: Vec<RunningApp>,
     relay: Option<RelayStatus>,
+    reach: ReachView,
 }
 
 impl Brief {
     /// `None` if the node is an older one, or does not show its network to this client.
     pub(super) async fn read(client: &Client, status: &Status) -> Option<Self> {
-        let (machines, running, relay) =
-            tokio::join!(client.machines(true), client.running(), client.relay());
+        let (machines, running, relay, reach) = tokio::join!(
+            client.machines(true),
+            client.running(),
+            client.relay(),
+            client.reach()
+        );
         let mut machines = machines.ok().map(|list| list.machines);
         if let Some(machines) = &mut machines {
             machines.retain(|machine| {
@@ -43,6 +50,7 @@ impl Brief {
         Some(Self {
             machines,
             apps: running.ok()?.apps,
+            reach: reach.unwrap_or_default(),
             relay: relay.ok().filter(|relay| relay.members_max > 0),
         })
     }
@@ -53,6 +61,7 @@ impl Brief {
             writeln!(to, "  page     {page}")?;
         }
         show_relay(to, self.relay)?;
+        self.show_reach(to)?;
         if let Some(key) = &status.limited_by {
             let lift = terminal::line(&words::lift(key));
             writeln!(
@@ -72,6 +81,31 @@ impl Brief {
             to,
             "\nup {up}, down {down}; for limits and addresses: opus-node status --all"
         )
+    }
+
+    fn show_reach(&self, to: &mut dyn Write) -> io::Result<()> {
+        let ReachView {
+            name,
+            address,
+            rules,
+            ..
+        } = &self.reach;
+        if self.reach.on {
+            writeln!(to, "  names    on; this machine is {name}, {address}")?;
+        }
+        let shown = rules.iter().take(RULES_MAX).map(|rule| {
+            let lan = rule.lan.as_ref().map_or_default(|lan| format!("{lan} "));
+            format!("{} {lan}{}", rule.who, rule.ports)
+        });
+        let rest = (rules.len() > RULES_MAX).then(|| "more: opus-node allow".to_owned());
+        if !rules.is_empty() {
+            writeln!(
+                to,
+                "  allows   {}",
+                shown.chain(rest).collect::<Vec<_>>().join("; ")
+            )?;
+        }
+        Ok(())
     }
 
     fn show_machines(&self, to: &mut dyn Write, status: &Status, now_s: u64) -> io::Result<()> {
@@ -169,6 +203,7 @@ mod tests {
         site.urls.push("https://example.org".to_owned());
 
         let brief = Brief {
+            reach: ReachView::default(),
             machines: Some((0..machines).map(machine).collect()),
             apps: vec![site; apps],
             relay: Some(RelayStatus::default()),

@@ -239,6 +239,7 @@ fn frontends(merged: &MergedConfig) -> Frontends {
             zone: merged.of(&keys::NAMES_ZONE),
             rate: merged.of(&keys::NAMES_RATE),
         }),
+        reach_block: merged.of(&keys::REACH_BLOCK),
         gateway: [merged.of(&keys::GATEWAY), merged.of(&keys::GATEWAY_ADDED)].concat(),
         gateway_added: merged.of(&keys::GATEWAY_ADDED),
         clients_max: merged.of(&keys::LIMITS_CLIENTS),

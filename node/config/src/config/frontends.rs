@@ -11,6 +11,8 @@ use super::{Block, Gate};
 pub struct Frontends {
     /// The DNS responder for services, if enabled.
     pub names: Option<DnsConfig>,
+    /// The addresses of machines and services.
+    pub reach_block: opus_reach::AddressBlock,
     /// All gateway entries.
     pub gateway: Vec<Gate>,
     /// Those of them that come from `gateway add`.

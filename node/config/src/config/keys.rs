@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 use hickory_proto::rr::Name;
 use libp2p::{Multiaddr, PeerId};
 use opus_core::OverlayId;
+use opus_reach::AddressBlock;
 use opus_site::Carry;
 
 use super::{
@@ -13,9 +14,10 @@ use super::{
     kind::{
         ValueKind::{
             Addresses, Apps, Blocks, Choice, Count, Domain, Filter, Flag, Gates, Label, Links,
-            Listener, Number, Owners, Path, Programs, PublicKey, PublicKeys, Rules, Socket, Text,
+            Listener, Number, Owners, Path, PrivateBlock, Programs, PublicKey, PublicKeys, Rules,
+            Socket, Text,
         },
-        domain, fold,
+        domain, fold, private_block,
     },
     prices::{self, HALF_MS_MAX},
     programs::{self, BANNED_MAX, HostingScope, ONLY_MAX, Program, RunPolicy},
@@ -179,6 +181,9 @@ keys! {
         "DNS zone of services: NAME.OWNER.ZONE";
     NAMES_RATE: u32 = plain("names.rate", Count(0, 1_000_000)).or("100"),
         "DNS responses per second for each address block; 0 is no limit";
+    REACH_BLOCK: AddressBlock =
+        custom("reach.block", PrivateBlock, |it| private_block(it.as_str()?)).or("10.119.0.0/16"),
+        "addresses that `reach on` gives to machines and services";
     GATEWAY: Vec<Gate> = list("gateway", Gates).or("[]").live(),
         "where clients reach services through this node: kv=0.0.0.0:8080, web=https://example.org";
     GATEWAY_ADDED: Vec<Gate> = list("gateway_added", Gates).or("[]").live(),

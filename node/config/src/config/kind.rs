@@ -65,6 +65,8 @@ pub enum ValueKind {
     Rules,
     /// A list of address blocks.
     Blocks,
+    /// A private IPv4 block with a prefix of 16 bits.
+    PrivateBlock,
     /// One of these words.
     Choice(&'static [&'static str]),
 }
@@ -129,6 +131,7 @@ impl ValueKind {
             Self::Listener => listener(&lower),
             Self::Socket => socket(&lower),
             Self::Domain => (value.is_str() && domain(&lower).is_some()).then(|| lower.into()),
+            Self::PrivateBlock => private_block(&lower).map(|it| it.net().to_string().into()),
             Self::Choice(words) => {
                 let word = if boolean(&lower) == Some(false) {
                     "off"
@@ -286,6 +289,7 @@ impl ValueKind {
             Self::Listener => "\"on\", \"off\", or an address and port such as \"127.0.0.1:4880\"",
             Self::Socket => "an address and port, such as \"0.0.0.0:5354\"",
             Self::Domain => "a domain, such as \"opus.\"",
+            Self::PrivateBlock => "a private IPv4 block with /16, such as \"10.119.0.0/16\"",
             Self::Gates => "a list such as [\"kv=0.0.0.0:8080\"]",
             Self::Addresses => "a list of multiaddresses",
             Self::Rules => "a list of peer ids and address blocks",
@@ -293,6 +297,10 @@ impl ValueKind {
         };
         format!("must be {expected}")
     }
+}
+
+pub(super) fn private_block(text: &str) -> Option<opus_reach::AddressBlock> {
+    opus_reach::AddressBlock::new(opus_reach::parse_lan(text).ok()?)
 }
 
 /// A domain with its final dot.

@@ -12,7 +12,12 @@ pub const SYSUSERS: &str = include_str!("../../../package/opus-node.sysusers");
 
 const TEMPLATE: &str = include_str!("../../../package/opus-node.service");
 
-/// The program in the template.
+/// The unit of `reach on`, its template, and the socket in that.
+pub const REACH_UNIT: &str = "opus-reach.service";
+const REACH_TEMPLATE: &str = include_str!("../../../package/opus-reach.service");
+const PACKAGED_SOCKET: &str = "/run/opus/opus.sock";
+
+/// The program in the templates.
 const PACKAGED_PROGRAM: &str = "/usr/bin/opus-node";
 
 /// `MemoryMax` in the template.
@@ -118,6 +123,12 @@ impl Unit {
         }
         lines
     }
+}
+
+/// The unit in which `program` keeps the device and the names of the node at `socket`.
+pub fn reach_unit(program: &Path, socket: &Path) -> Result<String, UnitError> {
+    let text = REACH_TEMPLATE.replace(PACKAGED_SOCKET, &quoted(checked(socket)?));
+    Ok(text.replacen(PACKAGED_PROGRAM, &quoted(checked(program)?), 1))
 }
 
 fn checked(path: &Path) -> Result<&str, UnitError> {

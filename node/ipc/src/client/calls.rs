@@ -15,6 +15,7 @@ use crate::{
         frame::Named,
         machines::{MachineList, MachinesQuery, NetworkAmend, NodeFind, RunningApps},
         network::{NetworkUpdate, NetworkView},
+        reach::{HostPage, ReachNames, ReachView},
         refresh::{AppRefresh, Refreshed},
         relay::RelayStatus,
         survey::{NodePing, OverlayTree, Pinged},
@@ -122,6 +123,25 @@ impl Client {
     /// Returns the sites, services and streams that run, with their URLs.
     pub async fn running(&self) -> Result<RunningApps, CallError> {
         self.call_shared(Method::NodeRunning, &Empty {}).await
+    }
+
+    /// Returns the rules of `allow`, the added LANs, and this machine's name.
+    pub async fn reach(&self) -> Result<ReachView, CallError> {
+        self.call_shared(Method::ReachShow, &Empty {}).await
+    }
+
+    /// Returns all machines and services with their addresses, or none if the list still has the
+    /// revision `unless`. One that changes between its pages has the revision of the first.
+    pub async fn hosts(&self, unless: Option<u64>) -> Result<HostPage, CallError> {
+        let mut list = self.call(&ReachNames { skip: 0, unless }).await?;
+        let mut is_at_end = list.hosts.is_empty();
+        while !is_at_end {
+            let skip = u32::try_from(list.hosts.len()).unwrap_or(u32::MAX);
+            let page = self.call(&ReachNames { skip, unless: None }).await?;
+            is_at_end = page.hosts.is_empty();
+            list.hosts.extend(page.hosts);
+        }
+        Ok(list)
     }
 
     /// Returns the whole tree of an overlay of which the node is a member.

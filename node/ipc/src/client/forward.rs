@@ -8,7 +8,7 @@ use tokio::net::UnixStream;
 use super::{CallError, Client};
 use crate::{
     body::{Body, Raw},
-    message::{Code, Fault, TunnelEvent, TunnelForward, TunnelOpen, TunnelOpened},
+    message::{Code, Empty, Fault, TunnelEvent, TunnelForward, TunnelOpen, TunnelOpened},
     method::Method,
     sys::{AsFd, BorrowedFd},
     tunnel::{BlockReader, Tunnel, descriptor},
@@ -53,6 +53,13 @@ impl Client {
         Ok(TunnelEvents(BlockReader::new(control)))
     }
 
+    /// Gives the node a TUN device with offloads, which it serves until either end closes the
+    /// returned socket. For admins.
+    pub async fn attach_device(&self, device: BorrowedFd<'_>) -> Result<UnixStream, CallError> {
+        let passed = self.pass(Method::ReachAttach, Raw::of(&Empty {}), Some(device));
+        Ok(passed.await?.1)
+    }
+
     async fn forward(
         &self,
         target: &TunnelOpen,
@@ -66,11 +73,22 @@ impl Client {
             client: client.map(|address| address.to_string()),
             listen: listener.is_some(),
         });
-        let (opened, tunnel) = self.take_over(Method::TunnelForward, params).await?;
+        self.pass(Method::TunnelForward, params, listener).await
+    }
+
+    /// Calls a method that takes a descriptor after its reply.
+    async fn pass(
+        &self,
+        method: Method,
+        params: Raw,
+        passed: Option<BorrowedFd<'_>>,
+    ) -> Result<(TunnelOpened, UnixStream), CallError> {
+        let (opened, tunnel) = self.take_over(method, params).await?;
+        let no_socket = || format!("{} needs a Unix socket", method.name());
         let (control, _) = tunnel
             .into_raw()
-            .map_err(|_| Fault::new(Code::Unsupported, "tunnel.forward needs a Unix socket"))?;
-        let sent = descriptor::send(&control, listener).await;
+            .map_err(|_| Fault::new(Code::Unsupported, no_socket()))?;
+        let sent = descriptor::send(&control, passed).await;
         sent.map_err(|_| CallError::Lost(None))?;
         Ok((opened, control))
     }

@@ -91,10 +91,13 @@ impl Reported {
     }
 }
 
+/// The longest name of a host, bytes.
+const HOST_MAX: usize = 128;
+
 /// The port of a service to which a tunnel leads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TunnelOpen {
-    /// `name.owner`, or a local name.
+    /// `name.owner`, or a local name. Feature `reach`: or `NAME.opus`, or an address in a LAN.
     pub app: String,
     /// The port that clients request. Defaults to the replica's first port of the protocol.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -257,7 +260,17 @@ pub(super) fn tunnel(params: &TunnelOpen) -> Result<(), Malformed> {
     if params.port == Some(0) {
         return Err(Malformed::Invalid("port is from 1 to 65535"));
     }
-    appref(&params.app)
+    app_or_host(&params.app)
+}
+
+/// Feature `reach`: the name of a host may be longer, and a peer id has capitals.
+pub(super) fn app_or_host(app: &str) -> Result<(), Malformed> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-.".contains(&byte);
+    let has_zone = app.to_ascii_lowercase().contains(".opus");
+    if has_zone && app.len() <= HOST_MAX && app.bytes().all(is_plain) {
+        return Ok(());
+    }
+    appref(app)
 }
 
 fn work(params: &WorkReport) -> Result<(), Malformed> {

@@ -5,7 +5,7 @@ use std::{fmt, net::Ipv6Addr};
 use opus_core::Malformed;
 use serde::{Deserialize, Serialize};
 
-use super::app::{PORTS_MAX, appref};
+use super::{app::PORTS_MAX, route::app_or_host};
 use crate::body::bodies;
 
 /// Maximum size of the words of a [`ShareKeep`], each with a separator, bytes.
@@ -166,7 +166,7 @@ fn keep(params: &ShareKeep) -> Result<(), Malformed> {
     {
         "ports and options have at most 8192 bytes and no control characters"
     } else {
-        return appref(&params.app);
+        return app_or_host(&params.app);
     };
     Err(Malformed::Invalid(rule))
 }

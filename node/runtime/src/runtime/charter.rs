@@ -1,6 +1,8 @@
 //! Passes the charter between the site, which spreads it, and the gatekeeper, which enforces it.
 //! Also gives the site the guests, groups and names of the roster.
 
+use std::sync::Arc;
+
 use opus_core::NodeId;
 use opus_member::RosterCommand;
 use opus_site::{Command, DirectoryCommand};
@@ -44,6 +46,8 @@ pub(super) fn sync_roster(ctx: &mut RuntimeCtx) {
     let view = gatekeeper.read().view();
     if view != **ctx.site().roster() {
         ctx.site_command(Command::Directory(DirectoryCommand::Roster(view.into())));
+        ctx.roster_view
+            .send_replace(Arc::clone(ctx.site().roster()));
     }
 }
 

@@ -23,7 +23,7 @@ use opus_transport::{
         datagrams::Datagrams,
     },
 };
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::{
     event_log::{EventLog, Level},
@@ -51,6 +51,8 @@ pub(super) struct RuntimeCtx {
     pub(super) gatekeeper: Option<crate::admission::Gatekeeper>,
     /// The revision of the roster that the site manager has.
     pub(super) roster_revision: Option<(u64, u64)>,
+    /// That roster, for other tasks.
+    pub(super) roster_view: watch::Sender<Arc<opus_apps::RosterView>>,
     pub(super) datagrams: Option<Datagrams>,
     pub(super) peers: PeerTable,
     /// The addresses at which other nodes can dial this one.

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use opus_apps::RosterView;
 use opus_core::NodeId;
 use opus_ipc::message::{Code, Fault};
 use opus_swarm::Clock;
 use opus_transport::{data::Data, traffic::Traffic};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{event_log::EventLog, replicas::RecentChoices, state::Core};
 use crate::{admission::Gatekeeper, hosting::Hosting};
@@ -48,6 +49,7 @@ pub struct Handle {
     gatekeeper: Option<Gatekeeper>,
     recent_choices: Arc<RecentChoices>,
     hosting: Hosting,
+    roster: watch::Sender<Arc<RosterView>>,
 }
 
 impl Handle {
@@ -70,6 +72,7 @@ impl Handle {
             gatekeeper,
             recent_choices: Arc::default(),
             hosting: Hosting::default(),
+            roster: watch::Sender::default(),
         }
     }
 
@@ -123,6 +126,15 @@ impl Handle {
     /// The state in a closed network.
     pub fn gatekeeper(&self) -> Option<&Gatekeeper> {
         self.gatekeeper.as_ref()
+    }
+
+    /// The guests, groups and names of a closed network, as they change.
+    pub fn roster(&self) -> watch::Receiver<Arc<RosterView>> {
+        self.roster.subscribe()
+    }
+
+    pub(super) fn roster_sender(&self) -> watch::Sender<Arc<RosterView>> {
+        self.roster.clone()
     }
 
     /// The hosted applications.

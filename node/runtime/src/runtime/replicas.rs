@@ -251,6 +251,10 @@ impl ReplicaControl<'_> {
         }
     }
 
+    pub(crate) fn has_port(&self, target: Target) -> bool {
+        self.wiring.replicas.has_port(target)
+    }
+
     /// Chooses a ready replica that is not among `tried`, and counts the client of `node` there.
     pub(crate) fn choose(
         &mut self,

@@ -1,4 +1,4 @@
-//! Looks up and lists TCP listeners, with Linux's `sock_diag(7)`.
+//! Looks up and lists TCP listeners, and ends connections, with Linux's `sock_diag(7)`.
 //!
 //! A test with `bind` walks all closed connections of the port, and a busy server has thousands.
 //! `/proc/net/tcp` walks the whole table of connections, which takes milliseconds even if empty.
@@ -16,10 +16,16 @@ const AF_NETLINK: i32 = 16;
 const IPPROTO_TCP: u8 = 6;
 const NETLINK_SOCK_DIAG: i32 = 4;
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
+const SOCK_DESTROY: u16 = 21;
 const NLM_F_REQUEST: u16 = 1;
 const NLM_F_DUMP: u16 = 0x300;
 const NLMSG_DONE: u16 = 3;
 const TCPF_LISTEN: u32 = 1 << 10;
+
+const FAMILIES: [IpAddr; 2] = [
+    IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+    IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+];
 
 /// The kernel sends a list in parts of at most this size.
 const PART_BYTES_MAX: usize = 32 << 10;
@@ -43,21 +49,45 @@ pub(crate) fn confirms_listener(address: SocketAddr) -> bool {
 
 /// The address and the inode of each TCP listener. `None`: this kernel does not tell.
 pub(crate) fn list_listeners() -> Option<Vec<(SocketAddr, u64)>> {
-    let mut listeners = list_family(Ipv4Addr::UNSPECIFIED.into())?;
-    listeners.extend(list_family(Ipv6Addr::UNSPECIFIED.into())?);
+    let mut listeners = Vec::new();
+    for any in FAMILIES {
+        dump(any, TCPF_LISTEN, |message| {
+            listeners.push(parse_socket(message)?);
+            Some(())
+        })?;
+    }
     Some(listeners)
 }
 
-fn list_family(any: IpAddr) -> Option<Vec<(SocketAddr, u64)>> {
+/// Ends all TCP connections with this local address, as `ss --kill` does. Needs `CAP_NET_ADMIN`.
+///
+/// On a kernel that cannot, each lasts until it sends its next segment.
+pub fn abort_connections(address: Ipv4Addr) {
+    let Some(socket) = open() else { return };
+    for any in FAMILIES {
+        dump(any, !TCPF_LISTEN, |message| {
+            if parse_socket(message)?.0.ip() == address {
+                let mut request = request((any, 0).into());
+                request[4..6].copy_from_slice(&SOCK_DESTROY.to_ne_bytes());
+                // The `inet_diag_sockid`.
+                request[24..].copy_from_slice(&field::<48>(message, 20)?);
+                drop(socket.send(&request));
+            }
+            Some(())
+        });
+    }
+}
+
+/// Passes each socket of one family in these `states` to `visit`.
+fn dump(any: IpAddr, states: u32, mut visit: impl FnMut(&[u8]) -> Option<()>) -> Option<()> {
     let mut request = request((any, 0).into());
     request[6..8].copy_from_slice(&(NLM_F_REQUEST | NLM_F_DUMP).to_ne_bytes());
-    request[20..24].copy_from_slice(&TCPF_LISTEN.to_ne_bytes());
+    request[20..24].copy_from_slice(&states.to_ne_bytes());
 
     // On the thread's socket, the rest of a failed list would answer the next request.
     let mut socket = open()?;
     socket.send(&request).ok()?;
 
-    let mut listeners = Vec::new();
     let mut part = vec![0; PART_BYTES_MAX];
     loop {
         let length = socket.read(&mut part).ok()?;
@@ -67,9 +97,9 @@ fn list_family(any: IpAddr) -> Option<Vec<(SocketAddr, u64)>> {
             let length = usize::try_from(u32::from_ne_bytes(field(rest, 0)?)).ok()?;
             let message = rest.split_off(..length)?;
             match u16::from_ne_bytes(field(message, 4)?) {
-                SOCK_DIAG_BY_FAMILY => listeners.push(parse_listener(message)?),
+                SOCK_DIAG_BY_FAMILY => visit(message)?,
                 NLMSG_DONE if i32::from_ne_bytes(field(message, 16)?) == 0 => {
-                    return Some(listeners);
+                    return Some(());
                 }
                 _ => return None,
             }
@@ -78,7 +108,7 @@ fn list_family(any: IpAddr) -> Option<Vec<(SocketAddr, u64)>> {
 }
 
 /// Reads an `nlmsghdr` and an `inet_diag_msg`.
-fn parse_listener(message: &[u8]) -> Option<(SocketAddr, u64)> {
+fn parse_socket(message: &[u8]) -> Option<(SocketAddr, u64)> {
     let ip = match *message.get(16)? {
         AF_INET => IpAddr::from(field::<4>(message, 24)?),
         _ => IpAddr::from(field::<16>(message, 24)?).to_canonical(),

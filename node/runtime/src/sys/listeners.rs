@@ -67,6 +67,10 @@ impl Listeners {
         Some(Self { is_udp, sockets })
     }
 
+    pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        self.sockets.iter().map(|(address, _)| *address)
+    }
+
     /// The addresses of the sockets that the process `pid` holds.
     pub fn of_process(&self, pid: i32) -> Vec<SocketAddr> {
         let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter();

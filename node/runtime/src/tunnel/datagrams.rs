@@ -12,7 +12,9 @@ use std::{
 };
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use futures::{Sink, StreamExt, sink, stream, stream::BoxStream};
+use futures::{
+    FutureExt, Sink, Stream, StreamExt, future::OptionFuture, sink, stream, stream::BoxStream,
+};
 use opus_ipc::tunnel::{DATAGRAM_MAX, Tunnel};
 use tokio::{io::AsyncWriteExt, net::UdpSocket, time::sleep};
 use tokio_util::sync::CancellationToken;
@@ -55,24 +57,34 @@ impl Datagrams {
 
     /// The end for a socket that is connected to a program. It is cut if the port is closed.
     pub(super) fn of_socket(socket: UdpSocket) -> Self {
-        let (socket, finished) = (Arc::new(socket), CancellationToken::new());
-        let over = finished.clone().cancelled_owned();
+        let socket = Arc::new(socket);
         let incoming = stream::try_unfold(Arc::clone(&socket), |socket| async move {
             let mut datagram = BytesMut::with_capacity(DATAGRAM_MAX);
             socket.recv_buf(&mut datagram).await?;
             Ok(Some((datagram.freeze(), socket)))
         });
+        Self::of_program(incoming, move |datagram| {
+            let socket = Arc::clone(&socket);
+            async move { send(&socket, &datagram).await }
+        })
+    }
+
+    /// The end for a program, which cannot end a flow itself.
+    pub(super) fn of_program<F: Future<Output = io::Result<()>> + Send + 'static>(
+        incoming: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
+        send: impl Fn(Bytes) -> F + Send + 'static,
+    ) -> Self {
+        let finished = CancellationToken::new();
+        let over = finished.clone().cancelled_owned();
         let incoming = incoming.take_until(async move {
             over.await;
             sleep(LAST_REPLIES).await;
         });
-        let state = (socket, finished);
-        let outgoing = sink::unfold(state, |state, datagram: Option<Bytes>| async move {
-            match datagram {
-                Some(datagram) => send(&state.0, &datagram).await?,
-                None => state.1.cancel(),
+        let outgoing = sink::unfold((), move |(), datagram: Option<Bytes>| {
+            if datagram.is_none() {
+                finished.cancel();
             }
-            Ok(state)
+            OptionFuture::from(datagram.map(&send)).map(|sent| sent.unwrap_or(Ok(())))
         });
         Self::new(incoming.boxed(), Box::pin(outgoing))
     }

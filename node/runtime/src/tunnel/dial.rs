@@ -6,7 +6,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use opus_core::{Contact, NodeId};
+use opus_core::{Contact, NodeId, OverlayId};
 use opus_site::routes::{Replica, Target, Unreached};
 use opus_transport::traffic::{Payload, SendReason};
 use opus_tunnel::{Budget, Via};
@@ -94,5 +94,13 @@ impl OutboundTunnel {
             found.map_err(|_| Unreached::Unavailable)?;
         }
         Ok(())
+    }
+}
+
+/// The account of bytes for `peer` that belong to no application.
+pub(super) const fn payload_for(peer: NodeId) -> Payload {
+    Payload {
+        overlay: None,
+        ..Payload::own(OverlayId(0), SendReason::Attached, Some(peer))
     }
 }

@@ -19,6 +19,7 @@ use super::{
     muxer::{Channel, Muxer},
     program,
     proxy::proxy,
+    reach,
     sessions::{Sessions, supervise},
     substream, transfers, unordered,
 };
@@ -137,6 +138,11 @@ async fn serve_channel(
 ) -> io::Result<()> {
     if target == transfers::TARGET {
         return tunnels.serve_link(peer, channel).await;
+    }
+
+    let target = tunnels.redirect(target).await;
+    if [reach::MACHINE, reach::LAN].contains(&target.service) {
+        return Box::pin(tunnels.serve_visit(peer, channel, target, client)).await;
     }
 
     let origin = ClientOrigin {

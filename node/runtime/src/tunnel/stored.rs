@@ -6,7 +6,7 @@ use std::{
 };
 
 use opus_config::state::{FileKind, StateDir, StateError};
-use opus_core::{Limits, codec};
+use opus_core::{Limits, Malformed, codec};
 use opus_transport::task::lock;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::task::spawn_blocking;
@@ -16,6 +16,16 @@ use crate::admission::load;
 /// The content of a file, as CBOR.
 pub(super) trait Stored: Serialize + DeserializeOwned {
     const KIND: FileKind;
+
+    fn decode(payload: &[u8]) -> Result<Self, Malformed> {
+        let limits = Limits {
+            bytes: Self::KIND.bytes_max,
+            depth: 8,
+            items: 1 << 20,
+            text_keys: true,
+        };
+        codec::decode(payload, limits)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -30,14 +40,8 @@ pub(super) struct StoredFile<T> {
 impl<T: Stored> StoredFile<T> {
     /// Returns a warning if the file was corrupt. Errors: it is unreadable, or of a newer version.
     pub(super) fn open(&self, dir: &StateDir) -> Result<Option<String>, StateError> {
-        let limits = Limits {
-            bytes: T::KIND.bytes_max,
-            depth: 5,
-            items: 1 << 20,
-            text_keys: true,
-        };
         let warning = load(dir, &T::KIND, |payload| {
-            *self.content() = codec::decode(payload, limits)?;
+            *self.content() = T::decode(payload)?;
             Ok(())
         })?;
 

@@ -18,18 +18,14 @@ use opus_config::{
     state::{FileKind, StateDir},
     wall_clock,
 };
-use opus_core::{Contact, NodeId, OverlayId};
+use opus_core::{NodeId, OverlayId};
 use opus_fetch::{
     Digest,
     offer::{OfferMessage, Opening},
 };
 use opus_ipc::tunnel::Tunnel;
 use opus_site::routes::{Target, Unreached};
-use opus_transport::{
-    task::lock,
-    traffic::{Payload, SendReason},
-};
-use opus_tunnel::Via;
+use opus_transport::task::lock;
 use serde::{Deserialize, Serialize};
 use tokio::{
     io::AsyncWriteExt,
@@ -38,6 +34,7 @@ use tokio::{
 
 use super::{
     Reached, Tunnels, blocks,
+    dial::payload_for,
     end::{End, Space, cut},
     muxer::Channel,
     proxy::proxy,
@@ -172,20 +169,7 @@ impl Tunnels {
 
     /// Opens a link to `node`. With `is_direct`, it waits for a path without a circuit relay.
     pub async fn open_link(&self, node: NodeId, is_direct: bool) -> Result<Reached, Unreached> {
-        let (handle, shared) = (&self.handle, &self.shared);
-        handle.order(move |core| core.learn_addresses(node));
-
-        let mut tunnel =
-            (shared.outbound).to(handle, &shared.clients.budget, &shared.sessions, node);
-        let is_good = |via| via == Via::Direct || (via == Via::Relay && !is_direct);
-        (tunnel.find_path(handle, &Contact::bare(node), TARGET, is_good)).await?;
-        let channel = tunnel.muxer.open(TARGET, None).await?;
-        Ok(Reached {
-            node,
-            path: tunnel.path,
-            end: Box::new(channel.counted(handle.traffic(), payload_for(node))),
-            service: None,
-        })
+        self.open_channel(node, TARGET, None, is_direct).await
     }
 
     /// Waits for the oldest link that suits `choice`.
@@ -346,12 +330,4 @@ fn is_among(senders: &Audience, node: NodeId, roster: &RosterView) -> bool {
 fn record<T>(records: &mut Vec<T>, new: T) {
     records.push(new);
     records.drain(..records.len().saturating_sub(RECORDS_MAX));
-}
-
-/// Transfers are the work of local programs, and belong to no application.
-const fn payload_for(peer: NodeId) -> Payload {
-    Payload {
-        overlay: None,
-        ..Payload::own(TARGET.service, SendReason::Attached, Some(peer))
-    }
 }

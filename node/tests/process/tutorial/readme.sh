@@ -59,6 +59,21 @@ example b 'opus-node run' >>b.log 2>&1 &
 shows ' 1 peer' on b 'opus-node status'
 shows '20 Mbit/s' example b 'opus-node limit --up'
 
+# Only this test sees these mounts. As root, sshd would switch to users that the namespace lacks.
+mount -t tmpfs none /run && mount -t tmpfs none /etc/ssh
+echo '127.0.0.1 localhost' >/run/hosts && mount --bind /run/hosts /etc/hosts
+printf 'root:x:0:0::/run:/bin/sh\nreader:x:1000:1000::/run:/bin/sh\n' >/run/passwd
+mount --bind /run/passwd /etc/passwd
+printf 'User reader\nIdentityFile /run/key\nStrictHostKeyChecking no\n' >/etc/ssh/ssh_config
+ssh-keygen -q -t ed25519 -N '' -f /run/key
+echo 0 >/proc/sys/net/ipv4/ip_unprivileged_port_start
+unshare --map-user=1000 --map-group=1000 /usr/sbin/sshd -D -e -f /dev/null -h /run/key \
+  -o AuthorizedKeysFile=/run/key.pub -o StrictModes=no 2>sshd.log &
+log_in() { echo whoami | example b ssh; }
+example a 'opus-node allow'
+example b 'opus-node reach' >reach.log 2>&1 &
+shows '^reader' log_in
+
 mkdir photos && echo picture >photos/one && echo notes >notes.txt
 example a 'opus-node send' >send.log 2>&1 &
 example b 'opus-node receive' >receive.log 2>&1

@@ -264,13 +264,18 @@ fn is_shared(ip: Ipv4Addr) -> bool {
     first == 100 && (64..128).contains(&second)
 }
 
+/// The TUN device of `reach on`. It leads back into the node, and so counts as no interface.
+pub const DEVICE: &str = "opus0";
+
 /// Networks of this machine's interfaces. Each keeps the address of its interface.
 pub fn own_subnets() -> Vec<IpNet> {
     let interfaces = if_addrs::get_if_addrs().unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot read the interfaces: private addresses are not dialled");
         Vec::new()
     });
-    let subnets = interfaces.iter().filter(|it| !it.is_loopback());
+    let subnets = interfaces
+        .iter()
+        .filter(|it| !it.is_loopback() && it.name != DEVICE);
     let subnet = |it: &if_addrs::Interface| match &it.addr {
         if_addrs::IfAddr::V4(v4) => IpNet::new(v4.ip.into(), v4.prefixlen),
         if_addrs::IfAddr::V6(v6) => IpNet::new(v6.ip.into(), v6.prefixlen),

@@ -17,7 +17,7 @@ use crate::{
     sandbox::{self, mount},
 };
 
-mod guide;
+pub(super) mod guide;
 pub(super) mod upgrade;
 
 const KEY: &str = ".config/opus/network.key";

@@ -127,16 +127,21 @@ pub(super) fn start_sshd(bed: &Bed, host: &str) -> anyhow::Result<u32> {
     sshd.id().context("sshd has ended")
 }
 
-/// Runs `cat` at the server.
+/// Logs in through `forward`.
 async fn log_in(bed: &Bed) -> anyhow::Result<CheckedStream> {
     let banner = poll_for(scaled(PATIENCE), async || {
         bed.connect("b1", FORWARD_PORT).ok()?.read_u8().await.ok()
     });
     banner.await.context("sshd does not answer")?;
+    cat(bed, "127.0.0.1", FORWARD_PORT)
+}
+
+/// Runs `cat` at a server, from `b1`.
+pub(super) fn cat(bed: &Bed, server: &str, port: u16) -> anyhow::Result<CheckedStream> {
     let ssh = bed
         .program("b1", Path::new("ssh"))?
         .args(OPTIONS)
-        .args([&format!("-p{FORWARD_PORT}"), "guest@127.0.0.1", "cat"])
+        .args([&format!("-p{port}"), &format!("guest@{server}"), "cat"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .kill_on_drop(false)

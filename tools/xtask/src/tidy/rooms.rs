@@ -104,6 +104,7 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-stack", "behaviours/stack", Kind::Pure,
         "apps core dicast market model overlay probe relay site"),
     room("opus-tunnel", "behaviours/tunnel", Kind::Pure, "core site"),
+    room("opus-reach", "behaviours/reach", Kind::Pure, "apps core member"),
     room("opus-swarm", "behaviours/swarm", Kind::Network, "core"),
     room("opus-congestion", "node/congestion", Kind::Pure, "core"),
     room("opus-content", "node/content", Kind::Plain, "apps fetch ipc keys text"),
@@ -119,17 +120,19 @@ pub(super) const ROOMS: &[Room] = &[
         "apps content core features fetch ipc keys places web text"),
     room("opus-transfer", "node/transfer", Kind::Plain, "apps core fetch ipc"),
     room("opus-web", "node/web", Kind::Plain, "content fetch http ipc places text"),
-    room("opus-config", "node/config", Kind::Network, "apps core ipc keys overlay site swarm text"),
+    room("opus-config", "node/config", Kind::Network,
+        "apps core ipc keys overlay reach site swarm text"),
     room("opus-transport", "node/transport", Kind::Network,
         "config congestion core dicast fetch ipc market member model overlay probe relay site \
          swarm"),
     room("opus-poll", "node/poll", Kind::Network, "transport"),
     room("opus-runtime", "node/runtime", Kind::Network,
         "apps config congestion content core dicast fetch fuzz-targets ipc keys market member \
-         model overlay places poll probe relay site stack store swarm text transport tunnel web"),
+         model overlay places poll probe reach relay site stack store swarm text transport \
+         tunnel web"),
     room("opus-api", "node/api", Kind::Network,
         "apps config content core dicast fetch http ipc keys market member model overlay places \
-         relay runtime site store swarm transport tunnel"),
+         reach relay runtime site store swarm transport tunnel"),
     room("opus-gateway", "node/gateway", Kind::Network,
         "apps config core fetch http places runtime site swarm tls transport web"),
     room("opus-runner", "node/runner", Kind::Network,
@@ -140,7 +143,7 @@ pub(super) const ROOMS: &[Room] = &[
          model places probe runner runtime site swarm text tls transport"),
     room("opus-cli", "node/cli", Kind::Network,
         "api apps config content core daemon features fetch gateway ipc keys member model \
-         places runner runtime site swarm text tls transfer transport"),
+         places reach runner runtime site swarm text tls transfer transport"),
     room("opus-node", "node", Kind::Network,
         "api apps cli config content core daemon fetch harness ipc keys market model probe relay \
          runtime samples swarm transport"),
@@ -174,7 +177,7 @@ pub(super) const ROOMS: &[Room] = &[
 ];
 
 /// External crates that a pure crate may depend on. All are pure themselves.
-const PURE_EXTERNAL: [&str; 18] = [
+const PURE_EXTERNAL: [&str; 21] = [
     "aegis",
     "blake3",
     "branches",
@@ -183,6 +186,8 @@ const PURE_EXTERNAL: [&str; 18] = [
     "cbor4ii",
     "data-encoding",
     "ed25519-dalek",
+    "etherparse",
+    "ipnet",
     "libm",
     "rand",
     "rand_xoshiro",
@@ -193,6 +198,7 @@ const PURE_EXTERNAL: [&str; 18] = [
     "strsim",
     "thiserror",
     "toml",
+    "unicode-normalization",
 ];
 
 /// Additional crates allowed in the tests and benches of a pure crate.

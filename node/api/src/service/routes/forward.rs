@@ -18,7 +18,7 @@ use opus_ipc::{
 use opus_runtime::{
     Subscription,
     sys::AsFd,
-    tunnel::{ClientPermit, Reached, Via, has_left},
+    tunnel::{ClientPermit, Reached, Tunnels, Via, has_left},
 };
 use socket2::SockRef;
 use tokio::{
@@ -30,7 +30,7 @@ use tokio::{
 };
 
 use super::tunnel::{admit, connect, reach, service_of};
-use crate::service::ctx::ServiceCtx;
+use crate::service::{ctx::ServiceCtx, reach};
 
 /// Events that wait for the program. Overflow: new clients wait, and connected ones continue.
 const EVENTS_MAX: usize = 4_096;
@@ -257,6 +257,10 @@ impl ForwardedPort {
     }
 
     async fn reach(&self, client: SocketAddr) -> Result<Reached, Fault> {
+        if Tunnels::is_host(&self.target.app) {
+            let host = reach::connect(&self.ctx, &self.conn, &self.target, Some(client));
+            return Box::pin(host).await;
+        }
         let service = self
             .service
             .get_or_try_init(|| service_of(&self.ctx, &self.conn, &self.target.app, None));

@@ -15,12 +15,12 @@ use opus_places::{Claimant, Door};
 use opus_runtime::{
     Core, Subscription,
     permits::PermitScope,
-    tunnel::{ClientPermit, Reached, Target, Unreached},
+    tunnel::{ClientPermit, Reached, Target, Tunnels, Unreached},
 };
 use tokio::time::timeout;
 
 use super::{FIRST_WAIT, components, ensure_known, subscribe};
-use crate::service::{ctx::ServiceCtx, faults::refused, network::require_not_expelled};
+use crate::service::{ctx::ServiceCtx, faults::refused, network::require_not_expelled, reach};
 
 /// How long a client waits while the node is at its limit on clients.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -74,16 +74,21 @@ pub(super) async fn connect(
     reply: TunnelReply,
 ) -> Option<Connected> {
     let attempt = async {
+        if Tunnels::is_host(&params.app) {
+            let permit = admit(ctx, client).await?;
+            let host = Box::pin(reach::connect(ctx, conn, params, client)).await?;
+            return Ok((params.app.clone(), permit, host));
+        }
         let service = service_of(ctx, conn, &params.app, given).await?;
         let permit = admit(ctx, client).await?;
         let replica = reach(ctx, &service, params, client).await?;
-        Ok((service, permit, replica))
+        Ok((service.app.to_string(), permit, replica))
     };
     let reached = tokio::select! {
         reached = attempt => reached,
         () = reply.over() => return None,
     };
-    let (service, permit, replica) = match reached {
+    let (app, permit, replica) = match reached {
         Ok(reached) => reached,
         Err(fault) => {
             reply.err(fault);
@@ -91,7 +96,7 @@ pub(super) async fn connect(
         }
     };
     let opened = TunnelOpened {
-        app: service.app.to_string(),
+        app,
         node: opus_swarm::peer_id(&replica.node).to_string(),
     };
     Some(Connected {
@@ -134,6 +139,9 @@ pub(super) async fn service_of(
     }
     let given = given.as_deref().map(Permit::input_bytes);
     let store = &ctx.process.permits;
+    if given.is_some() && conn.peer.role != Role::Component {
+        store.set_admin(conn.peer.uid, conn.peer.role == Role::Admin);
+    }
     let caller = conn.peer.scope.as_deref().unwrap_or_default();
     let stored = match conn.peer.role {
         Role::Admin => store.of_service(service.overlay, PermitScope::All),

@@ -14,28 +14,36 @@ use crate::{
 
 const PAGE: &str = include_str!("../../../../../docs/guides/operators.md");
 
-pub(super) const SERVER: &str = "p1";
+pub(in crate::cases) const SERVER: &str = "p1";
 
 /// The commands of one section.
-pub(super) struct Guide {
+pub(in crate::cases) struct Guide {
     /// Without `opus-node` and the comment, each with whether it has run.
     lines: Vec<(&'static str, bool)>,
     /// The values of `CODE` and `OLD`.
-    pub(super) code: String,
-    pub(super) old_server: String,
+    pub(in crate::cases) code: String,
+    pub(in crate::cases) old_server: String,
 }
 
 impl Guide {
-    pub(super) fn section(title: &str) -> anyhow::Result<Self> {
-        let section = PAGE
+    pub(in crate::cases) fn section(title: &str) -> anyhow::Result<Self> {
+        Self::section_of(PAGE, title)
+    }
+
+    pub(in crate::cases) fn section_of(page: &'static str, title: &str) -> anyhow::Result<Self> {
+        let section = page
             .split("\n## ")
             .find(|section| section.starts_with(title));
         let block = section.and_then(|section| section.split("```").nth(1));
         let block = block.with_context(|| format!("the guide has no commands under {title:?}"))?;
 
-        let lines = block
-            .lines()
-            .filter_map(|line| line.split(" #").next()?.trim().strip_prefix("opus-node "));
+        let lines = block.lines().filter_map(|line| {
+            line.split(" #")
+                .next()?
+                .trim()
+                .trim_start_matches("sudo ")
+                .strip_prefix("opus-node ")
+        });
         Ok(Self {
             lines: lines.map(|line| (line, false)).collect(),
             code: String::new(),
@@ -43,14 +51,8 @@ impl Guide {
         })
     }
 
-    /// Runs the first line with this `start` that has not run, or else repeats one. Returns its
-    /// output.
-    pub(super) async fn run(
-        &mut self,
-        bed: &mut Bed,
-        host: &str,
-        start: &str,
-    ) -> anyhow::Result<String> {
+    /// Returns the first line with this `start` that has not run, or else one that has.
+    pub(in crate::cases) fn take(&mut self, start: &str) -> anyhow::Result<String> {
         let matching = self
             .lines
             .iter_mut()
@@ -59,9 +61,18 @@ impl Guide {
         let (line, has_run) = found.with_context(|| format!("the guide lacks `{start}`"))?;
         *has_run = true;
 
-        let line = line
-            .replace("OLD", &self.old_server)
-            .replace("CODE", self.code.trim());
+        let line = line.replace("OLD", &self.old_server);
+        Ok(line.replace("CODE", self.code.trim()))
+    }
+
+    /// Runs that line, and returns its output.
+    pub(in crate::cases) async fn run(
+        &mut self,
+        bed: &mut Bed,
+        host: &str,
+        start: &str,
+    ) -> anyhow::Result<String> {
+        let line = self.take(start)?;
         let mut words = line.split(' ').map(str::to_owned);
         let subcommand = match words.next().as_deref() {
             Some("run") => Subcommand::Run,
@@ -86,7 +97,7 @@ impl Guide {
     }
 
     /// Errors: a command of the section has not run.
-    pub(super) fn finish(self) -> anyhow::Result<()> {
+    pub(in crate::cases) fn finish(self) -> anyhow::Result<()> {
         let skipped = self.lines.iter().find(|(_, has_run)| !has_run);
         ensure!(skipped.is_none(), "the case skips {skipped:?}");
         Ok(())
@@ -94,7 +105,7 @@ impl Guide {
 }
 
 /// Creates the network at the server, and admits each host with its label.
-pub(super) async fn found(
+pub(in crate::cases) async fn found(
     bed: &mut Bed,
     start: Start,
     members: &[(&str, &str)],
@@ -107,7 +118,7 @@ pub(super) async fn found(
     admit(bed, &start, members).await
 }
 
-pub(super) async fn admit(
+pub(in crate::cases) async fn admit(
     bed: &mut Bed,
     start: &Start,
     members: &[(&str, &str)],
@@ -131,7 +142,7 @@ pub(super) async fn admit(
 }
 
 /// Waits until `members` at `host` shows each name as `online`, `offline` or `expelled`.
-pub(super) async fn lists(
+pub(in crate::cases) async fn lists(
     bed: &Bed,
     host: &str,
     expected: &[(&str, &str)],
@@ -155,7 +166,11 @@ pub(super) async fn lists(
 }
 
 /// The state of the first machine with this name. Members come before former ones.
-pub(super) async fn state_of(bed: &Bed, host: &str, name: &str) -> anyhow::Result<&'static str> {
+pub(in crate::cases) async fn state_of(
+    bed: &Bed,
+    host: &str,
+    name: &str,
+) -> anyhow::Result<&'static str> {
     let list: Value = serde_json::from_str(&command(bed, host, "members --json").await?)?;
     let mut members = list["members"].as_array().into_iter().flatten();
 
@@ -168,7 +183,7 @@ pub(super) async fn state_of(bed: &Bed, host: &str, name: &str) -> anyhow::Resul
 }
 
 /// Waits until `status` at `host` has these `words`. It must never speak of a split meanwhile.
-pub(super) async fn says(
+pub(in crate::cases) async fn says(
     bed: &Bed,
     host: &str,
     words: &str,
@@ -188,7 +203,7 @@ pub(super) async fn says(
 }
 
 /// The disk of the host dies.
-pub(super) fn wipe(host: &str) -> anyhow::Result<()> {
+pub(in crate::cases) fn wipe(host: &str) -> anyhow::Result<()> {
     for dir in [".config", "data"] {
         fs::remove_dir_all(directory(host).join(dir))?;
     }

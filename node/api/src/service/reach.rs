@@ -1,0 +1,286 @@
+//! The methods of the feature `reach`, and tunnels whose `app` is a host.
+
+use std::{io, net::SocketAddr, time::Duration};
+
+use opus_apps::{AppRef, Audience, PeerName};
+use opus_core::NodeId;
+use opus_ipc::{
+    message::{
+        Code, Fault, Proto, Role, TunnelOpen, TunnelOpened,
+        reach::{
+            FoundHost, HostLine, HostPage, LanLine, ReachAllow, ReachFind, ReachNames, ReachRoute,
+            ReachView, RuleLine,
+        },
+    },
+    serve::{Conn, TunnelReply},
+    tunnel::descriptor,
+};
+use opus_member::names::ID_LETTERS;
+use opus_reach::{
+    LanError, LanRoute, NamedHost, PortSet, RuleError, ZONES, label_of, parse_lan, short_label,
+};
+use opus_runtime::{
+    permits::PermitScope,
+    sys::device::DeviceFile,
+    tunnel::{Destination, HostFailure, HostRequest, Reached, Tunnels, Unreached},
+};
+use tokio::{io::AsyncReadExt, time::timeout};
+
+use super::{ctx::ServiceCtx, machines, network::require_not_expelled};
+
+/// Hosts in one reply, which then stays within the limits of a message.
+const PAGE_MAX: usize = 500;
+/// Time for the program to pass the device after the reply.
+const DESCRIPTOR_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) fn show(ctx: &ServiceCtx) -> ReachView {
+    let tunnels = &ctx.tunnels;
+    let (rules, lans) = (tunnels.rules(), tunnels.lans());
+    let rules = rules.all().iter().map(|rule| RuleLine {
+        who: rule.who.to_string(),
+        lan: rule.lan.map(|lan| lan.to_string()),
+        ports: rule.ports.to_string(),
+    });
+    let lans = lans.all().iter().map(|route| LanLine {
+        lan: route.remote.to_string(),
+        via: PeerName(route.via).to_string(),
+        local: route.local.to_string(),
+    });
+    ReachView {
+        on: tunnels.has_device(),
+        block: tunnels.block().net().to_string(),
+        address: tunnels.own_address().to_string(),
+        name: label(ctx, ctx.handle.me()) + ZONES[0],
+        rules: rules.collect(),
+        lans: lans.collect(),
+    }
+}
+
+pub(super) async fn allow(ctx: &ServiceCtx, params: ReachAllow) -> Result<ReachView, Fault> {
+    let who: Audience = (params.who.parse()).map_err(|it| invalid(format!("the audience {it}")))?;
+    let who = who.resolved(ctx.handle.gatekeeper().is_some());
+    let lan = params.lan.as_deref().map(parse_lan).transpose();
+    let ports = params
+        .ports
+        .as_deref()
+        .map(str::parse::<PortSet>)
+        .transpose();
+    let (lan, ports) = (lan.map_err(invalid)?, ports.map_err(invalid)?);
+    if ports.is_none() && !params.remove {
+        return Err(invalid("a rule needs ports, or `all`"));
+    }
+
+    let changed = ctx.tunnels.change_rules(|rules| match &ports {
+        Some(ports) if !params.remove => rules.with(&who, lan, ports),
+        ports => rules.without(&who, lan, ports.as_ref()),
+    });
+    changed
+        .await
+        .map_err(unsaved)?
+        .map_err(|error| match error {
+            RuleError::Absent => {
+                Fault::new(Code::NotFound, error.to_string()).help("opus-node allow")
+            }
+            RuleError::TooMany => Fault::new(Code::Quota, error.to_string()),
+            RuleError::Owner | RuleError::Within(_) => invalid(error),
+        })?;
+    Ok(show(ctx))
+}
+
+pub(super) async fn route(
+    ctx: &ServiceCtx,
+    conn: &Conn,
+    params: ReachRoute,
+) -> Result<ReachView, Fault> {
+    if ctx.tunnels.has_device() && conn.peer.uid != Some(0) {
+        let fault = Fault::new(Code::Denied, "only root may change this machine's routes");
+        return Err(fault.help("the same command with sudo"));
+    }
+    let remote = parse_lan(&params.lan).map_err(invalid)?;
+    let local = params.local.as_deref().map_or(Ok(remote), parse_lan);
+    let via = params
+        .via
+        .as_deref()
+        .map(machines::parse_peer)
+        .transpose()?;
+    let local = local.map_err(invalid)?;
+    if via == Some(ctx.handle.me()) {
+        return Err(invalid(
+            "that is this machine; name the one in the other LAN",
+        ));
+    }
+
+    let changed = ctx.tunnels.change_lans(|lans, taken| match via {
+        Some(via) => (lans.insert(LanRoute { local, remote, via }, taken)).map_err(|error| {
+            let is_taken = matches!(error, LanError::Overlap(..) | LanError::Public(_));
+            let help = format!(
+                "give it free private addresses: --as 10.9.0.0/{}",
+                local.prefix_len()
+            );
+            if is_taken {
+                invalid(error).help(help)
+            } else {
+                invalid(error)
+            }
+        }),
+        None if lans.remove(|it| it.local == local) || lans.remove(|it| it.remote == local) => {
+            Ok(())
+        }
+        None => Err(Fault::new(Code::NotFound, "there is no such LAN").help("opus-node reach")),
+    });
+    changed.await.map_err(unsaved)??;
+    Ok(show(ctx))
+}
+
+pub(super) async fn names(ctx: &ServiceCtx, params: ReachNames) -> Result<HostPage, Fault> {
+    let list = ctx.tunnels.list_hosts().await?;
+    let count = if params.unless == Some(list.revision) {
+        0
+    } else {
+        PAGE_MAX
+    };
+    let page = list.hosts.iter().skip(params.skip as usize).take(count);
+    let hosts = page.map(|(address, names)| HostLine {
+        address: address.to_string(),
+        names: names.clone(),
+    });
+    Ok(HostPage {
+        revision: list.revision,
+        hosts: hosts.collect(),
+    })
+}
+
+/// A name without a zone keeps its meaning for applications. It leads to a machine if it has no
+/// other, or for ports that the machine's own service is not known to have.
+pub(super) async fn find(ctx: &ServiceCtx, params: ReachFind) -> Result<FoundHost, Fault> {
+    let ReachFind { name, ports } = params;
+    if Tunnels::is_host(&name) {
+        let host = match resolve(ctx, &name).await? {
+            Destination::Named(host) => lasting_name(ctx, &host),
+            Destination::Lan { .. } => Some(name),
+        };
+        return Ok(FoundHost { host });
+    }
+
+    let app = AppRef::from_input(&name).ok();
+    let meant =
+        move |core: &mut opus_runtime::Core| Some(core.site().app(&app?).ok()?.app.app.clone());
+    let meant = ctx.handle.ask(meant).await?;
+    let Ok(machine) = machines::select(ctx, Role::App, &name, ID_LETTERS).await else {
+        return Ok(FoundHost::default());
+    };
+
+    let host = machine_name(ctx, machine);
+    let own = match resolve(ctx, &host).await? {
+        Destination::Named(host) => host.service,
+        Destination::Lan { .. } => None,
+    };
+    let is_application = match &meant {
+        Some(app) => own.as_ref() != Some(app) || ctx.tunnels.announces(app, &ports).await,
+        None => false,
+    };
+    let host = (!is_application).then_some(host);
+    Ok(FoundHost { host })
+}
+
+/// Serves the device that the program passes, until that program closes its connection.
+pub(super) async fn attach(ctx: &ServiceCtx, reply: TunnelReply) {
+    if ctx.tunnels.has_device() {
+        return reply.err(Fault::new(Code::Busy, "this node has a device already"));
+    }
+    let opened = TunnelOpened {
+        app: show(ctx).name,
+        node: PeerName(ctx.handle.me()).to_string(),
+    };
+    let program = reply.accept(&opened).await;
+    let Some((mut control, _)) = program.and_then(|program| program.into_raw().ok()) else {
+        return;
+    };
+
+    let served = async {
+        let passed = timeout(DESCRIPTOR_TIMEOUT, descriptor::receive(&control)).await??;
+        let file = DeviceFile::new(passed.ok_or(io::ErrorKind::NotFound)?)?;
+        tokio::select! {
+            ended = ctx.tunnels.run_device(file) => ended,
+            _ = control.read_u8() => Ok(()),
+        }
+    };
+    if let Err(error) = served.await {
+        ctx.warn(&format!("the device of `reach on` has failed: {error}"));
+    }
+}
+
+/// Connects one client of a tunnel whose `app` is a host.
+pub(super) async fn connect(
+    ctx: &ServiceCtx,
+    conn: &Conn,
+    params: &TunnelOpen,
+    client: Option<SocketAddr>,
+) -> Result<Reached, Fault> {
+    require_not_expelled(&ctx.handle)?;
+    let scope = match conn.peer.role {
+        Role::Admin => PermitScope::All,
+        Role::App => PermitScope::User(conn.peer.uid),
+        Role::Component => return Err(Fault::new(Code::Denied, "a component reaches no machine")),
+    };
+    let request = HostRequest {
+        to: resolve(ctx, &params.app).await?,
+        port: params.port,
+        is_udp: params.proto == Some(Proto::Udp),
+    };
+    if request.port.is_none()
+        && !matches!(&request.to, Destination::Named(host) if host.service.is_some())
+    {
+        return Err(invalid("a machine has no first port; name one"));
+    }
+
+    let reached = ctx.tunnels.connect_host(&request, client, scope).await;
+    reached.map_err(|HostFailure { why, cause, fix }| {
+        let code = match why {
+            Unreached::Unavailable => Code::Unavailable,
+            Unreached::NoPort => Code::NotFound,
+            Unreached::Full => Code::Quota,
+            Unreached::Denied => Code::Denied,
+        };
+        Fault::new(code, cause).help(fix)
+    })
+}
+
+async fn resolve(ctx: &ServiceCtx, host: &str) -> Result<Destination, Fault> {
+    let found = ctx.tunnels.resolve_host(host).await?;
+    found.ok_or_else(|| {
+        let msg = format!("{host} is no machine, service or LAN that this node knows");
+        Fault::new(Code::Unavailable, msg).help("opus-node reach")
+    })
+}
+
+fn lasting_name(ctx: &ServiceCtx, host: &NamedHost) -> Option<String> {
+    let service = host
+        .service
+        .as_ref()
+        .map(|app| format!("{app}{}", ZONES[0]));
+    host.machine.map(|node| machine_name(ctx, node)).or(service)
+}
+
+/// A name that no other machine can take over.
+fn machine_name(ctx: &ServiceCtx, node: NodeId) -> String {
+    format!("{}.{}{}", label(ctx, node), PeerName(node), ZONES[0])
+}
+
+fn label(ctx: &ServiceCtx, node: NodeId) -> String {
+    let roster = ctx.handle.roster().borrow().clone();
+    let name = roster.machine_names.get(&node);
+    let is_guest = node != ctx.handle.me() && roster.guests.contains(&ctx.handle.me());
+    let label = name.filter(|_| !is_guest).and_then(|name| label_of(name));
+    label.unwrap_or_else(|| short_label(&PeerName(node).to_string()))
+}
+
+fn invalid(cause: impl std::fmt::Display) -> Fault {
+    Fault::new(Code::BadRequest, cause.to_string())
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
+fn unsaved(error: io::Error) -> Fault {
+    let msg = format!("the change is in force, but ends with the node: {error}");
+    Fault::new(Code::Internal, msg).help("make room on the disk, and repeat the command")
+}
