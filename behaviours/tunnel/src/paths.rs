@@ -77,6 +77,8 @@ pub struct Paths<Id> {
     via: Via,
     via_since: Time,
     improve_at: Time,
+    /// When a lane loses its path, unless it is heard until then.
+    silent_at: Time,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -98,6 +100,7 @@ impl<Id> Default for Paths<Id> {
             via: Via::Waiting,
             via_since: Time::ZERO,
             improve_at: Time::ZERO,
+            silent_at: Time::ZERO,
         }
     }
 }
@@ -126,6 +129,7 @@ impl<Id: Copy + Ord> Paths<Id> {
             .heard_at(Slot::URGENT)
             .min(session.heard_at(Slot::BULK));
         let silence = now.since(heard_at);
+        self.silent_at = heard_at + SILENCE;
         if silence >= SILENCE + PATIENCE {
             session.close(Cut::NoPath);
         } else if silence >= PATIENCE_UNUSED && (session.is_new() || !session.is_used()) {
@@ -190,12 +194,16 @@ impl<Id: Copy + Ord> Paths<Id> {
     /// The longest time until the next [`Self::poll`]. New connections cause no wake.
     pub fn interval(&self, now: Time) -> Duration {
         let changed_at = self.outage.map_or(self.via_since, |outage| outage.since);
-        Duration::from_millis(match self.outage {
+        let regular = Duration::from_millis(match self.outage {
             _ if now.since(changed_at) < 2 * GRACE => 25,
             Some(_) => 200,
             None if self.detours.is_measuring() => 200,
             None => 1_000,
-        })
+        });
+        if now < self.silent_at {
+            return regular.min(self.silent_at.since(now));
+        }
+        regular
     }
 
     fn review_detour(

@@ -129,6 +129,23 @@ fn spare_circuit_replaces_a_lossy_one_without_a_search() {
     }
 }
 
+#[test]
+fn dead_path_causes_a_search_as_soon_as_it_has_been_silent_for_4_s() {
+    for phase_ms in (0..1_500).step_by(100) {
+        let (mut pair, direct, id) = with_neighbours();
+        pair.run(phase_ms);
+        pair.send(1, id, 1);
+        pair.run(50);
+        pair.wire(direct).is_silent = true;
+        pair.ends[0].actions.clear();
+
+        let ms = pair.until(10, |pair| {
+            pair.ends[0].actions.contains(&PathAction::Search)
+        });
+        assert!(ms <= 4_050, "{ms} ms");
+    }
+}
+
 fn with_neighbours() -> (Pair, usize, u32) {
     let (mut pair, direct, id) = connected(Carrier::Quic, 10);
     for end in &mut pair.ends {

@@ -22,6 +22,7 @@ pub(super) mod speed;
 const OUTAGE: Duration = Duration::from_secs(90);
 /// A detour works once this many echoes in a row are punctual. At 20 % loss, that is no chance.
 const PUNCTUAL_ECHOES: usize = 15;
+const DETOUR_TIME: Duration = Duration::from_secs(5);
 const PUNCTUAL: Duration = Duration::from_millis(100);
 
 /// Returns the time from the end of the outage until the echo.
@@ -65,6 +66,11 @@ async fn detour(bed: &mut Bed, loss_percent: u8) -> anyhow::Result<Duration> {
     }
 
     bed.note(format!("the last late echo after {last_late:.1?}"));
+    if loss_percent < 100 {
+        // Keystrokes are few packets, and so prove a loss only slowly.
+        let excess = last_late.saturating_sub(DETOUR_TIME).as_secs();
+        bed.known("seconds beyond 5 until the detour", excess, 15)?;
+    }
     shell.echo(MB).await.map(|_| slowest)
 }
 
