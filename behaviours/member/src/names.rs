@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use opus_apps::PeerName;
 use opus_core::NodeId;
+use unicode_normalization::{UnicodeNormalization, char::is_combining_mark};
 
 /// All peer ids begin with these letters.
 pub const ID_PREFIX: &str = "12D3KooW";
@@ -13,6 +14,7 @@ pub const ID_LETTERS: usize = 6;
 pub const ID_LETTERS_MIN: usize = 4;
 /// A label's limit, and room for a number.
 pub const BYTES_MAX: usize = 106;
+const LABEL_BYTES_MAX: usize = 63;
 
 /// Why a text is no name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -79,6 +81,25 @@ pub fn folded(name: &str) -> String {
     words.join(" ").to_lowercase()
 }
 
+/// Folds a machine's name to a DNS label. `None`: it has no Latin letters or digits.
+pub fn label_of(name: &str) -> Option<String> {
+    let letters = name.to_lowercase().replace('ß', "ss");
+    let is_silent = |letter: char| is_combining_mark(letter) || "'’".contains(letter);
+    let plain: String = letters.nfkd().filter(|&it| !is_silent(it)).collect();
+
+    let words = plain.split(|letter: char| !letter.is_ascii_alphanumeric());
+    let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
+    let mut label = words.join("-").to_ascii_lowercase();
+    label.truncate(LABEL_BYTES_MAX);
+    (!label.is_empty()).then(|| label.trim_end_matches('-').to_owned())
+}
+
+/// The label that each machine has, from the letters of its peer id that lists show.
+pub fn short_label(peer: &str) -> String {
+    let letters = peer.strip_prefix(ID_PREFIX).unwrap_or(peer).chars();
+    (letters.take(ID_LETTERS).map(|it| it.to_ascii_lowercase())).collect()
+}
+
 /// Returns whether `text` is a shortened id of `node`, with at least `letters_min` letters after
 /// the prefix, or its form in debug logs.
 pub fn is_short_id(text: &str, node: NodeId, letters_min: usize) -> bool {
@@ -87,7 +108,9 @@ pub fn is_short_id(text: &str, node: NodeId, letters_min: usize) -> bool {
     let id = PeerName(node).to_string();
 
     letters.len() >= letters_min
-        && (id[ID_PREFIX.len()..].starts_with(letters) || node.short() == text)
+        && (id[ID_PREFIX.len()..].starts_with(letters)
+            || node.short() == text
+            || short_label(&id) == text)
 }
 
 /// Returns the nodes that `text` may mean. A command needs exactly one.
@@ -98,10 +121,13 @@ pub fn select(text: &str, choices: &[PeerChoice], letters_min: usize) -> BTreeSe
             .is_some_and(|word| wanted.contains(&folded(word)))
     };
 
-    // Names go before labels, and current nodes before former ones.
+    // Names go before labels, these before the names in DNS, and current nodes before former ones.
     let rank = |choice: &PeerChoice| {
-        let is_name = matches(&choice.name);
-        (is_name || matches(&choice.label)).then_some((choice.is_former, !is_name))
+        let in_dns = choice.name.as_deref().and_then(label_of);
+        let kind = [&choice.name, &choice.label, &in_dns]
+            .into_iter()
+            .position(matches)?;
+        Some((choice.is_former, kind))
     };
     let best = choices.iter().filter_map(rank).min();
 

@@ -7,14 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use opus_apps::{AppRef, PeerName, RosterView, overlay_of};
 use opus_core::NodeId;
-use opus_member::names::{ID_LETTERS, ID_PREFIX};
-use unicode_normalization::{UnicodeNormalization, char::is_combining_mark};
+use opus_member::names::{ID_LETTERS, label_of, short_label};
 
 use crate::addresses::HostId;
 
 /// The suffixes of each name. ICANN has reserved only the second.
 pub const ZONES: [&str; 2] = [".opus", ".opus.internal"];
-const LABEL_BYTES_MAX: usize = 63;
 
 /// What an address leads to: a machine, a service, or a machine and the service of its name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,7 +39,7 @@ pub struct Directory {
 /// The source of a name, best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum NameRank {
-    /// An inviter's label must not take the name of a service that runs already.
+    /// The roster reserves the labels of a machine, so such a service was there before it.
     Claimed,
     /// By an inviter, the network's key, or a pin.
     Given,
@@ -155,25 +153,6 @@ impl Directory {
 
 fn only(bearers: &BTreeSet<HostId>) -> Option<HostId> {
     bearers.first().copied().filter(|_| bearers.len() == 1)
-}
-
-/// Folds a machine's name to a DNS label. `None`: it has no Latin letters or digits.
-pub fn label_of(name: &str) -> Option<String> {
-    let letters = name.to_lowercase().replace('ß', "ss");
-    let is_silent = |letter: char| is_combining_mark(letter) || "'’".contains(letter);
-    let plain: String = letters.nfkd().filter(|&it| !is_silent(it)).collect();
-
-    let words = plain.split(|letter: char| !letter.is_ascii_alphanumeric());
-    let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
-    let mut label = words.join("-").to_ascii_lowercase();
-    label.truncate(LABEL_BYTES_MAX);
-    (!label.is_empty()).then(|| label.trim_end_matches('-').to_owned())
-}
-
-/// The label that each machine has, from the letters of its peer id that lists show.
-pub fn short_label(peer: &str) -> String {
-    let letters = peer.strip_prefix(ID_PREFIX).unwrap_or(peer).chars();
-    (letters.take(ID_LETTERS).map(|it| it.to_ascii_lowercase())).collect()
 }
 
 /// `None`: the name is in neither zone.

@@ -44,6 +44,10 @@ pub enum LanError {
     Overlap(Ipv4Net, Ipv4Net),
     #[error("a machine reaches at most {LANS_MAX} LANs")]
     TooMany,
+    #[error("there is no such LAN")]
+    Absent,
+    #[error("several LANs have {0}; name the addresses that one has here")]
+    Ambiguous(Ipv4Net),
 }
 
 impl LanRoutes {
@@ -72,9 +76,24 @@ impl LanRoutes {
         Ok(())
     }
 
-    /// Removes the routes that `is_meant`. Returns whether there were any.
-    pub fn remove(&mut self, is_meant: impl Fn(&LanRoute) -> bool) -> bool {
-        self.0.extract_if(.., |route| is_meant(route)).count() > 0
+    /// Removes the one route that has the addresses `lan` here, or else there.
+    pub fn remove(&mut self, lan: Ipv4Net, via: Option<NodeId>) -> Result<(), LanError> {
+        let routes = self
+            .0
+            .iter()
+            .filter(|it| via.is_none_or(|via| it.via == via));
+        let mut there = routes.clone().filter(|it| it.remote == lan);
+        let meant = match (
+            routes.clone().find(|it| it.local == lan),
+            there.next(),
+            there.next(),
+        ) {
+            (Some(route), ..) | (None, Some(route), None) => *route,
+            (None, Some(_), Some(_)) => return Err(LanError::Ambiguous(lan)),
+            (None, None, _) => return Err(LanError::Absent),
+        };
+        self.0.retain(|route| *route != meant);
+        Ok(())
     }
 
     /// The machine that leads to the local address `ip`, and the host's address there.
@@ -138,6 +157,32 @@ mod tests {
         let found = lans.locate([10, 9, 1, 7].into());
         assert_eq!(found, Some((NAS, [192, 168, 1, 7].into())));
         assert_eq!(lans.locate([192, 168, 1, 7].into()), None);
+    }
+
+    #[test]
+    fn a_removal_takes_exactly_one_lan() {
+        let (mut lans, other) = (LanRoutes::default(), NodeId([2; 32]));
+        let (first, second) = (
+            route("10.0.0.0/24", "10.1.0.0/24"),
+            route("10.0.0.0/24", "10.2.0.0/24"),
+        );
+        for route in [
+            first,
+            LanRoute {
+                via: other,
+                ..second
+            },
+        ] {
+            lans.insert(route, &[]).unwrap();
+        }
+
+        assert_eq!(
+            lans.remove(first.remote, None),
+            Err(LanError::Ambiguous(first.remote))
+        );
+        assert_eq!(lans.remove(first.local, Some(other)), Err(LanError::Absent));
+        assert_eq!(lans.remove(first.remote, Some(other)), Ok(()));
+        assert_eq!(lans.all(), [first]);
     }
 
     #[test]

@@ -18,10 +18,11 @@ mod rules;
 mod translator;
 
 pub use ipnet::Ipv4Net;
+pub use opus_member::names::{label_of, short_label};
 
 pub use self::{
     addresses::{AddressBlock, AddressBook, HostId},
-    directory::{Directory, KnownService, NamedHost, ZONES, label_of, short_label, without_zone},
+    directory::{Directory, KnownService, NamedHost, ZONES, without_zone},
     lans::{LanError, LanRoute, LanRoutes, is_private, overlaps, parse_lan},
     packet::{FRAME_BYTES_MAX, Protocol},
     ports::{PortError, PortSet},

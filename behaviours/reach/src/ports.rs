@@ -43,6 +43,18 @@ impl PortSet {
         self.0.contains(&(at, at))
     }
 
+    pub fn each(&self) -> impl Iterator<Item = (Protocol, u16)> {
+        let positions = self.0.iter().flat_map(|&(first, last)| first..=last);
+        positions.filter_map(|at| {
+            let protocol = if at > UDP {
+                Protocol::Udp
+            } else {
+                Protocol::Tcp
+            };
+            Some((protocol, u16::try_from(at % UDP).ok()?))
+        })
+    }
+
     pub(crate) const fn ranges(&self) -> usize {
         self.0.len()
     }
@@ -193,6 +205,7 @@ mod tests {
                 assert_eq!(set.remove(&change), !model.is_disjoint(&ports));
                 model = &model - &ports;
             }
+            assert!(set.each().eq(model.iter().copied()));
             for port in 0..50 {
                 for it in [(Protocol::Tcp, port), (Protocol::Udp, port)] {
                     assert_eq!(set.contains(it.0, it.1), model.contains(&it));

@@ -406,6 +406,10 @@ fn route_messages() -> [RouteMessage; 6] {
         served: None,
         offers: Offers::new([(1, offer)]),
         first_ports: vec![80],
+        other_ports: vec![crate::routes::Port {
+            udp: true,
+            port: 53,
+        }],
     };
     let mut replica = Replica::new(contact(), PLACE, &serving);
     replica.proof = Some(proof());

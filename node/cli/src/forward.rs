@@ -21,7 +21,7 @@ use std::{
 use clap::Args;
 use opus_ipc::{
     client::{Client, retry},
-    message::{NodeStatus, Proto, ShareKeep, TunnelOpen, reach::ReachFind},
+    message::{NodeStatus, Proto, Role, ShareKeep, TunnelOpen, reach::ReachFind},
 };
 use opus_runtime::tunnel::{ReplySocket, Tunnels, listen, raise_file_limit};
 use serde_json::json;
@@ -88,18 +88,19 @@ impl ForwardArgs {
 
     /// Returns what the tunnels lead to, in a form whose meaning cannot change.
     async fn destination(&self, client: &Client) -> Result<String, Failure> {
-        let tcp_port = |port: &PortMap| {
-            if port.proto == Proto::Tcp {
-                port.target
-            } else {
-                0
-            }
-        };
+        let ports = self.ports();
+        let words: Vec<_> = ports
+            .iter()
+            .map(|it| format!("{}{}", it.target, it.suffix()))
+            .collect();
         let query = ReachFind {
             name: self.app.clone(),
-            ports: self.ports().iter().map(tcp_port).collect(),
+            ports: ports
+                .iter()
+                .all(|it| it.target != 0)
+                .then(|| words.join(" ")),
         };
-        let is_for_service = self.access.is_given() || self.ports().iter().any(|it| it.target == 0);
+        let is_for_service = self.access.is_given() || client.welcome().role == Role::Component;
         if !is_for_service && let Some(host) = client.call(&query).await?.host {
             return Ok(host);
         }

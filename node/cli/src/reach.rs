@@ -92,9 +92,7 @@ async fn list(global: &Global, output: &mut Output) -> Result<Exit, Failure> {
             vec![name, host.address.clone()]
         };
         table(to, &["NAME", "ADDRESS"], hosts.iter().map(row))?;
-        if !view.lans.is_empty() {
-            writeln!(to)?;
-        }
+        writeln!(to)?;
         show_lans(to, &view)
     })
 }
@@ -141,16 +139,7 @@ async fn turn_off(output: &mut Output) -> Result<Exit, Failure> {
     require_root()?;
     service::remove_reach()?;
     KeeperLock::stop_holder();
-
-    let mut lock = None;
-    let is_free = async || {
-        lock = KeeperLock::acquire().transpose();
-        lock.is_some()
-    };
-    if !eventually(is_free).await {
-        return Err(Failure::new(Exit::TimedOut, "`reach on` still runs"));
-    }
-    let _lock = lock.transpose()?;
+    let _lock = KeeperLock::wait(KeeperLock::acquire).await?;
     keeper::clean_up().await?;
     output.done(&json!({"on": false}), |to| {
         writeln!(to, "names are off; the rules of `allow` stay in force")
@@ -166,8 +155,8 @@ async fn route(
     let parse = |text| parse_lan(text).map_err(|error| Failure::usage(error.to_string()));
     let local = parse(lan).and(parse(args.local.as_deref().unwrap_or(lan)))?;
     let client = find_node(global).await?;
-    let via = match args.via.as_deref().filter(|_| !args.remove) {
-        Some(via) => Some(one_machine(&client, via).await?),
+    let via = match args.via.as_deref() {
+        Some(via) => Some(one_machine(&client, via, args.remove).await?),
         None => None,
     };
 
@@ -175,10 +164,15 @@ async fn route(
         lan: lan.to_owned(),
         via,
         local: args.local.clone(),
+        remove: args.remove,
     };
     let view = client.call(&request).await?;
     let host = local.hosts().next().unwrap_or(local.addr());
-    let is_applied = async || leaves_from(host, &view.address) != args.remove;
+    let is_routed = view
+        .lans
+        .iter()
+        .any(|it| parse_lan(&it.local).is_ok_and(|it| it.contains(&host)));
+    let is_applied = async || leaves_from(host, &view.address) == is_routed;
     if view.on && !eventually(is_applied).await {
         let message = format!("the LAN is stored, but another route for {local} goes first");
         return Err(Failure::failed(message).help(format!("ip route get {host}")));
@@ -188,12 +182,13 @@ async fn route(
     output.done(&view, |to| show_lans(to, &view))
 }
 
-async fn one_machine(client: &Client, text: &str) -> Result<String, Failure> {
-    let text = opus_reach::without_zone(text).unwrap_or(text);
-    let audience = Population::read(client)
-        .await?
-        .grantees(client, text)
-        .await?;
+async fn one_machine(client: &Client, text: &str, may_have_left: bool) -> Result<String, Failure> {
+    let population = Population::read(client).await?;
+    let audience = if may_have_left {
+        population.audience(client, text).await?
+    } else {
+        population.grantees(client, text).await?
+    };
     let peer = audience
         .machines
         .first()
@@ -268,7 +263,7 @@ fn show_state(to: &mut dyn Write, view: &ReachView) -> io::Result<()> {
 
 fn show_lans(to: &mut dyn Write, view: &ReachView) -> io::Result<()> {
     if view.lans.is_empty() {
-        return Ok(());
+        return writeln!(to, "this machine reaches no other LAN");
     }
     let rows = (view.lans.iter()).map(|it| vec![it.lan.clone(), it.via.clone(), it.local.clone()]);
     table(to, &["LAN", "VIA", "HERE"], rows)

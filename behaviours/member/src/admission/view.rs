@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use opus_apps::{NameRecord, RosterView, is_short_name};
+use opus_apps::{NameRecord, PeerName, RosterView, is_short_name};
 use opus_core::{NodeId, OverlayId};
 
 use super::Admission;
@@ -205,13 +205,19 @@ impl Admission {
     }
 }
 
-/// The machines that have or had each short name. A name stays reserved for a replacement until the
-/// network's key forgets its machine.
+/// The machines that have or had each short name, also as a label in DNS. A name stays reserved for
+/// a replacement until the network's key forgets its machine.
 fn bearers(machines: &[MachineRecord]) -> BTreeMap<String, Vec<&MachineRecord>> {
     let mut bearers = BTreeMap::<_, Vec<_>>::new();
     for machine in machines.iter().filter(|machine| !machine.is_forgotten) {
-        let name = machine.name.as_deref().map(names::folded);
-        if let Some(name) = name.filter(|name| is_short_name(name)) {
+        let (name, id) = (machine.name.as_deref(), PeerName(machine.node).to_string());
+        let forms = [
+            name.map(names::folded),
+            name.and_then(names::label_of),
+            Some(names::short_label(&id)),
+        ];
+        let forms: BTreeSet<_> = forms.into_iter().flatten().collect();
+        for name in forms.into_iter().filter(|name| is_short_name(name)) {
             bearers.entry(name).or_default().push(machine);
         }
     }

@@ -361,6 +361,7 @@ impl Hosted {
 fn combine(now: Time, node: &NodeAddresses, replicas: &[&Hosted], slots: u32) -> Serving {
     let reports = replicas.iter().filter_map(|it| it.report(now));
     let rates = reports.map(|report| report.served as f32 / report.period.as_secs_f32());
+    let first_ports = first_ports(replicas);
     Serving {
         ports: unique(replicas.iter().flat_map(|it| it.open_ports(node))),
         listing: listing(now, node, replicas),
@@ -368,8 +369,19 @@ fn combine(now: Time, node: &NodeAddresses, replicas: &[&Hosted], slots: u32) ->
         load: mean_load(now, replicas),
         offers: Offers::new(replicas.iter().map(|it| (it.index, it.spec.offer.clone()))),
         served: rates.reduce(|sum, rate| sum + rate),
-        first_ports: first_ports(replicas),
+        other_ports: other_ports(replicas, &first_ports),
+        first_ports,
     }
+}
+
+fn other_ports(replicas: &[&Hosted], first_ports: &[u16]) -> Vec<Port> {
+    let all = replicas.iter().flat_map(|it| &it.spec.ports);
+    let requested = all.map(|&(Port { udp, .. }, port)| Port { udp, port });
+    unique(
+        requested.filter(|it| {
+            it.port != Target::OWN_PORT && (it.udp || !first_ports.contains(&it.port))
+        }),
+    )
 }
 
 fn first_ports(replicas: &[&Hosted]) -> Vec<u16> {

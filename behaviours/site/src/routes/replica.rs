@@ -78,6 +78,8 @@ pub struct Serving {
     pub offers: Offers,
     /// The first TCP port of each, as clients request it; the earliest replica first.
     pub first_ports: Vec<u16>,
+    /// Their other ports, as clients request them.
+    pub other_ports: Vec<Port>,
 }
 
 /// The replicas of a service at one node, as nodes exchange them.
@@ -110,6 +112,9 @@ pub struct Replica {
     /// See [`Serving::first_ports`]. Empty for a replica from Kademlia.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub first_ports: Vec<u16>,
+    /// See [`Serving::other_ports`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_ports: Vec<Port>,
 }
 
 impl Replica {
@@ -129,7 +134,21 @@ impl Replica {
             balance: None,
             offers: serving.offers.clone(),
             first_ports: serving.first_ports.clone(),
+            other_ports: serving
+                .other_ports
+                .iter()
+                .copied()
+                .take(PORTS_MAX)
+                .collect(),
         }
+    }
+
+    /// Returns whether clients may request `port`.
+    pub fn has_port(&self, port: Port) -> bool {
+        let is_first = |number| !port.udp && self.first_ports.contains(&number);
+        is_first(port.port)
+            || self.other_ports.contains(&port)
+            || (is_first(super::target::Target::OWN_PORT) && self.ports.contains(&port))
     }
 
     /// Returns the utilisation, 0 to 1, if the replica reports it.
@@ -177,11 +196,12 @@ impl Replica {
         (&self.contact, &self.ports, self.slots) != (&other.contact, &other.ports, other.slots)
             || (&self.listing, &self.proof) != (&other.listing, &other.proof)
             || (&self.offers, &self.first_ports) != (&other.offers, &other.first_ports)
+            || self.other_ports != other.other_ports
     }
 
     /// Returns the signed part: all that determines where clients connect.
     pub(super) fn statement(&self) -> Vec<u8> {
-        let ports = (&self.ports, &self.first_ports);
+        let ports = (&self.ports, &self.first_ports, &self.other_ports);
         codec::encode(&(&self.contact, ports, &self.listing, &self.offers))
     }
 
@@ -195,6 +215,7 @@ impl Replica {
             return Err(Malformed::Invalid("invalid listing of addresses"));
         }
         self.first_ports.truncate(FIRST_PORTS_MAX);
+        self.other_ports.truncate(PORTS_MAX);
         self.place = self.place.map(Position::clamped);
         self.slots = self.slots.min(SLOTS_MAX);
         self.load = self.load.map(|load| load.min(FULL));

@@ -205,6 +205,9 @@ pub(super) async fn select(
 
     let text: String = text.trim().chars().take(names::BYTES_MAX + 2).collect();
     let mut found = names::select(&text, &choices, letters_min);
+    if let Some(label) = opus_reach::without_zone(&text).filter(|_| found.is_empty()) {
+        found = names::select(label, &choices, names::ID_LETTERS);
+    }
     if found.len() > 1 {
         let ids: Vec<_> = found
             .iter()

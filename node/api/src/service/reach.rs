@@ -17,7 +17,8 @@ use opus_ipc::{
 };
 use opus_member::names::ID_LETTERS;
 use opus_reach::{
-    LanError, LanRoute, NamedHost, PortSet, RuleError, ZONES, label_of, parse_lan, short_label,
+    Directory, Ipv4Net, LanError, LanRoute, NamedHost, PortSet, RuleError, ZONES, label_of,
+    parse_lan, short_label,
 };
 use opus_runtime::{
     permits::PermitScope,
@@ -32,6 +33,8 @@ use super::{ctx::ServiceCtx, machines, network::require_not_expelled};
 const PAGE_MAX: usize = 500;
 /// Time for the program to pass the device after the reply.
 const DESCRIPTOR_TIMEOUT: Duration = Duration::from_secs(5);
+
+const NO_FIRST_PORT: &str = "a machine has no first port; name one, as in -:22 or 2222:22";
 
 pub(super) fn show(ctx: &ServiceCtx) -> ReachView {
     let tunnels = &ctx.tunnels;
@@ -68,6 +71,19 @@ pub(super) async fn allow(ctx: &ServiceCtx, params: ReachAllow) -> Result<ReachV
     let (lan, ports) = (lan.map_err(invalid)?, ports.map_err(invalid)?);
     if ports.is_none() && !params.remove {
         return Err(invalid("a rule needs ports, or `all`"));
+    }
+
+    let is_void = |lan: &Ipv4Net| {
+        let ends = [lan.hosts().next(), lan.hosts().next_back()];
+        ends.into_iter()
+            .flatten()
+            .all(|ip| ctx.tunnels.is_beyond_lan(ip))
+    };
+    if let Some(lan) = lan.filter(|lan| !params.remove && is_void(lan)) {
+        let fault = invalid(format!(
+            "{lan} is this machine, or leads back into Opus, and so is no LAN"
+        ));
+        return Err(fault.help("name only ports; for a server on loopback, use `opus-node share`"));
     }
 
     let changed = ctx.tunnels.change_rules(|rules| match &ports {
@@ -110,25 +126,25 @@ pub(super) async fn route(
         ));
     }
 
+    if via.is_none() && !params.remove {
+        return Err(invalid("a LAN needs the machine that leads there"));
+    }
+
     let changed = ctx.tunnels.change_lans(|lans, taken| match via {
-        Some(via) => (lans.insert(LanRoute { local, remote, via }, taken)).map_err(|error| {
-            let is_taken = matches!(error, LanError::Overlap(..) | LanError::Public(_));
-            let help = format!(
+        Some(via) if !params.remove => lans.insert(LanRoute { local, remote, via }, taken),
+        via => lans.remove(remote, via),
+    });
+    changed.await.map_err(unsaved)?.map_err(|error| {
+        let is_taken = matches!(error, LanError::Overlap(..) | LanError::Public(_));
+        invalid(error).help(if is_taken {
+            format!(
                 "give it free private addresses: --as 10.9.0.0/{}",
                 local.prefix_len()
-            );
-            if is_taken {
-                invalid(error).help(help)
-            } else {
-                invalid(error)
-            }
-        }),
-        None if lans.remove(|it| it.local == local) || lans.remove(|it| it.remote == local) => {
-            Ok(())
-        }
-        None => Err(Fault::new(Code::NotFound, "there is no such LAN").help("opus-node reach")),
-    });
-    changed.await.map_err(unsaved)??;
+            )
+        } else {
+            "opus-node reach".to_owned()
+        })
+    })?;
     Ok(show(ctx))
 }
 
@@ -154,33 +170,51 @@ pub(super) async fn names(ctx: &ServiceCtx, params: ReachNames) -> Result<HostPa
 /// other, or for ports that the machine's own service is not known to have.
 pub(super) async fn find(ctx: &ServiceCtx, params: ReachFind) -> Result<FoundHost, Fault> {
     let ReachFind { name, ports } = params;
-    if Tunnels::is_host(&name) {
-        let host = match resolve(ctx, &name).await? {
-            Destination::Named(host) => lasting_name(ctx, &host),
-            Destination::Lan { .. } => Some(name),
-        };
-        return Ok(FoundHost { host });
-    }
-
-    let app = AppRef::from_input(&name).ok();
-    let meant =
-        move |core: &mut opus_runtime::Core| Some(core.site().app(&app?).ok()?.app.app.clone());
-    let meant = ctx.handle.ask(meant).await?;
-    let Ok(machine) = machines::select(ctx, Role::App, &name, ID_LETTERS).await else {
+    let ports: Option<PortSet> = ports.map(|it| it.parse()).transpose().map_err(invalid)?;
+    let host = if Tunnels::is_host(&name) {
+        name
+    } else if let Some(host) = ports.as_ref().and(machine_of(ctx, &name).await?) {
+        host
+    } else {
         return Ok(FoundHost::default());
     };
 
-    let host = machine_name(ctx, machine);
-    let own = match resolve(ctx, &host).await? {
-        Destination::Named(host) => host.service,
-        Destination::Lan { .. } => None,
+    let host = match (resolve(ctx, &host).await?, ports) {
+        (
+            Destination::Named(NamedHost {
+                service: Some(_), ..
+            }),
+            None,
+        )
+        | (Destination::Named(NamedHost { machine: None, .. }), _) => None,
+        (_, None) => return Err(invalid(NO_FIRST_PORT)),
+        (Destination::Lan { .. }, _) => Some(host),
+        (
+            Destination::Named(NamedHost {
+                machine: Some(node),
+                service,
+            }),
+            Some(ports),
+        ) => match service {
+            Some(service) if ctx.tunnels.announces(&service, &ports).await => None,
+            Some(_) | None => Some(machine_name(ctx, node)),
+        },
     };
-    let is_application = match &meant {
-        Some(app) => own.as_ref() != Some(app) || ctx.tunnels.announces(app, &ports).await,
-        None => false,
-    };
-    let host = (!is_application).then_some(host);
     Ok(FoundHost { host })
+}
+
+/// The machine with this name, unless the name means an application other than its service.
+async fn machine_of(ctx: &ServiceCtx, name: &str) -> Result<Option<String>, Fault> {
+    let Ok(machine) = machines::select(ctx, Role::App, name, ID_LETTERS).await else {
+        return Ok(None);
+    };
+    let app = AppRef::from_input(name).ok();
+    let is_free = ctx.handle.ask(move |core| {
+        let meant = app.and_then(|app| core.site().app(&app).ok());
+        let own = Directory::service_of(core.site().roster(), machine);
+        meant.is_none_or(|row| Some(&row.app.app) == own.as_ref())
+    });
+    Ok(is_free.await?.then(|| machine_name(ctx, machine)))
 }
 
 /// Serves the device that the program passes, until that program closes its connection.
@@ -200,10 +234,7 @@ pub(super) async fn attach(ctx: &ServiceCtx, reply: TunnelReply) {
     let served = async {
         let passed = timeout(DESCRIPTOR_TIMEOUT, descriptor::receive(&control)).await??;
         let file = DeviceFile::new(passed.ok_or(io::ErrorKind::NotFound)?)?;
-        tokio::select! {
-            ended = ctx.tunnels.run_device(file) => ended,
-            _ = control.read_u8() => Ok(()),
-        }
+        ctx.tunnels.run_device(file, control.read_u8()).await
     };
     if let Err(error) = served.await {
         ctx.warn(&format!("the device of `reach on` has failed: {error}"));
@@ -231,7 +262,7 @@ pub(super) async fn connect(
     if request.port.is_none()
         && !matches!(&request.to, Destination::Named(host) if host.service.is_some())
     {
-        return Err(invalid("a machine has no first port; name one"));
+        return Err(invalid(NO_FIRST_PORT));
     }
 
     let reached = ctx.tunnels.connect_host(&request, client, scope).await;
@@ -252,14 +283,6 @@ async fn resolve(ctx: &ServiceCtx, host: &str) -> Result<Destination, Fault> {
         let msg = format!("{host} is no machine, service or LAN that this node knows");
         Fault::new(Code::Unavailable, msg).help("opus-node reach")
     })
-}
-
-fn lasting_name(ctx: &ServiceCtx, host: &NamedHost) -> Option<String> {
-    let service = host
-        .service
-        .as_ref()
-        .map(|app| format!("{app}{}", ZONES[0]));
-    host.machine.map(|node| machine_name(ctx, node)).or(service)
 }
 
 /// A name that no other machine can take over.

@@ -287,11 +287,19 @@ impl KeptShares {
 fn replaces(new: &ShareKeep, old: &ShareKeep) -> bool {
     let is_claimed = |port| old.ports.iter().any(|it| client_port(it) == port);
     new.kind == old.kind
-        && new.app == old.app
+        && is_same_name(&new.app, &old.app)
         && listen_ip(new)
             .zip(listen_ip(old))
             .is_none_or(|(new, old)| overlaps(new, old))
         && new.ports.iter().map(|it| client_port(it)).any(is_claimed)
+}
+
+/// The forward for a machine's name leads to its service or to itself, as the ports demand.
+fn is_same_name(one: &str, other: &str) -> bool {
+    let is_machine = [one, other]
+        .iter()
+        .any(|it| opus_reach::without_zone(it).is_some());
+    one == other || (is_machine && one.split('.').next() == other.split('.').next())
 }
 
 fn listen_ip(command: &ShareKeep) -> Option<IpAddr> {

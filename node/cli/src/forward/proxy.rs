@@ -28,6 +28,7 @@ use opus_ipc::{
 use opus_reach::ZONES;
 use opus_runtime::tunnel::{Tunnels, carry, listen, prepare, raise_file_limit};
 use serde_json::json;
+use socket2::SockRef;
 use tokio::{
     io::AsyncWriteExt,
     net::TcpStream,
@@ -125,6 +126,9 @@ impl ProxyClient {
             return self.serve_socks(socket).await;
         }
 
+        // Only a reset shows the client that a response without a length was cut.
+        let options = SockRef::from(&socket).try_clone()?;
+        options.set_linger(Some(Duration::ZERO))?;
         let answer = |request| {
             let client = self.clone();
             async move { Ok::<_, Infallible>(client.answer(request).await) }
@@ -132,9 +136,12 @@ impl ProxyClient {
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(REQUEST_TIMEOUT)
+            .half_close(true)
             .preserve_header_case(true)
             .serve_connection(TokioIo::new(socket), service_fn(answer));
-        Ok(connection.with_upgrades().await?)
+        connection.with_upgrades().await?;
+        // After CONNECT, this comes before `carry`, because the command has one thread.
+        Ok(options.set_linger(None)?)
     }
 
     async fn serve_socks(self, socket: TcpStream) -> anyhow::Result<()> {

@@ -79,7 +79,7 @@ pub(super) async fn run(
 
 /// Removes the names and the routes.
 pub(super) async fn clean_up() -> Result<(), Failure> {
-    let names = write_hosts("");
+    let names = write_hosts("").await;
     device::set_routes(&[]).await.map_err(no_device).and(names)
 }
 
@@ -123,6 +123,8 @@ impl<R: FnOnce(&ReachView) -> io::Result<()>> Keeper<R> {
     async fn serve_node(&mut self) -> Result<(), Failure> {
         let client = connect(&self.node).await?;
         let (block, address) = check_block(&client.reach().await?)?;
+        // An earlier keeper may have been killed together with its node.
+        abort_connections(address);
         let (file, index) = device::create(address, block).await.map_err(no_device)?;
         (self.address, self.revision) = (Some(address), None);
         self.routes.clear();
@@ -183,7 +185,7 @@ impl<R: FnOnce(&ReachView) -> io::Result<()>> Keeper<R> {
                 let address = host.address.parse().ok().filter(|it| block.contains(it))?;
                 Some((address, &host.names[..]))
             });
-            write_hosts(&hosts_file::block(hosts))?;
+            write_hosts(&hosts_file::block(hosts)).await?;
             self.revision = Some(list.revision);
         }
         Ok(())
@@ -192,14 +194,14 @@ impl<R: FnOnce(&ReachView) -> io::Result<()>> Keeper<R> {
 
 /// Replaces our block. The file may be a mount point, as in containers, so it changes in place.
 /// The bytes before the first difference are never written, and a crash cannot damage them.
-fn write_hosts(block: &str) -> Result<(), Failure> {
+async fn write_hosts(block: &str) -> Result<(), Failure> {
+    let _lock = KeeperLock::wait(KeeperLock::for_hosts).await?;
     let path = Path::new(hosts_file::PATH);
     let write = || {
         if block.is_empty() && !std::fs::read(path).is_ok_and(|it| hosts_file::has_block(&it)) {
             return Ok(());
         }
         let mut file = File::options().read(true).write(true).open(path)?;
-        file.lock()?;
         let mut old = Vec::new();
         file.read_to_end(&mut old)?;
 

@@ -6,7 +6,10 @@ use std::{
     path::PathBuf,
 };
 
-use crate::{exit::Failure, sys};
+use crate::{
+    exit::{Exit, Failure},
+    sys,
+};
 
 /// A locked file with its holder's process id. It is removed when this is dropped.
 #[derive(Debug)]
@@ -16,9 +19,35 @@ pub(super) struct KeeperLock {
 }
 
 impl KeeperLock {
-    /// `None`: another process holds it.
+    /// `None`: another keeper runs.
     pub(super) fn acquire() -> Result<Option<Self>, Failure> {
-        let path = path();
+        Self::at(path())
+    }
+
+    /// Network namespaces may share `/etc/hosts`. Any user could hold a lock on that file itself.
+    pub(super) fn for_hosts() -> Result<Option<Self>, Failure> {
+        Self::at("/run/opus-hosts.lock".into())
+    }
+
+    /// Repeats `acquire` until it succeeds. Errors: that takes too long.
+    pub(super) async fn wait(
+        acquire: fn() -> Result<Option<Self>, Failure>,
+    ) -> Result<Self, Failure> {
+        let mut lock = None;
+        let is_free = async || {
+            lock = acquire().transpose();
+            lock.is_some()
+        };
+        super::eventually(is_free).await;
+        lock.unwrap_or_else(|| {
+            Err(Failure::new(
+                Exit::TimedOut,
+                "another `reach on` still runs",
+            ))
+        })
+    }
+
+    fn at(path: PathBuf) -> Result<Option<Self>, Failure> {
         let acquire = || loop {
             let mut file = sys::open_private(&path)?;
             match file.try_lock() {

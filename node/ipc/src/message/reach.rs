@@ -25,12 +25,15 @@ pub struct ReachAllow {
 pub struct ReachRoute {
     /// A block or one address. A removal also takes the addresses that it has here.
     pub lan: String,
-    /// The peer id of the machine that leads there. `None` removes.
+    /// The peer id of the machine that leads there. Only a removal may omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub via: Option<String>,
     /// The addresses that it gets here, if they differ.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub local: Option<String>,
+    /// Whether to remove.
+    #[serde(default)]
+    pub remove: bool,
 }
 
 /// The result of `reach.show`, `reach.allow` and `reach.route`.
@@ -106,15 +109,15 @@ pub struct HostLine {
 pub struct ReachFind {
     /// A host, or a name without a zone.
     pub name: String,
-    /// The TCP ports. 0 stands for any UDP port.
-    #[serde(default)]
-    pub ports: Vec<u16>,
+    /// As in [`ReachAllow::ports`]. `None`: the first port of a service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ports: Option<String>,
 }
 
 /// The result of `reach.find`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundHost {
-    /// A form of the host whose meaning cannot change. `None`: the name is an application's.
+    /// A form of the host whose meaning cannot change. `None`: the ports are a service's.
     pub host: Option<String>,
 }
 

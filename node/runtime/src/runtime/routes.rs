@@ -76,6 +76,7 @@ impl Routes {
                 found: watch::channel(ReplicaSet::default()).0,
                 rng: Mutex::new(Seed::from_entropy(self.rng.random()).rng()),
                 stalled: AtomicBool::new(false),
+                since: tokio::time::Instant::now(),
             })
         });
         service

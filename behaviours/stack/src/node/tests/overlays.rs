@@ -62,6 +62,7 @@ enum TestCommand {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "a test has few of them")]
 enum TestMessage {
     Control(OverlayEnvelope),
     Frames(ByteBuf),

@@ -16,7 +16,10 @@ use opus_site::routes::{
     Failover, ListedPort, Port, Replica, ReplicaSource, SilentNodes, Unreached, affinity, draw,
     locate,
 };
-use tokio::{sync::watch, time::timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
 
 use super::node_routes::NodeRoutes;
 
@@ -37,6 +40,7 @@ pub struct Subscription {
     pub(super) rng: Mutex<Rng>,
     /// Whether a client has stalled since the event loop last checked.
     pub(super) stalled: AtomicBool,
+    pub(super) since: Instant,
 }
 
 /// The last known replicas of a service.
@@ -113,6 +117,11 @@ impl Subscription {
         let served = found.wait_for(|found| !found.replicas.is_empty());
         // The next lookup shows whether a replica was found.
         drop(timeout(limit, served).await);
+    }
+
+    /// Like [`Self::wait`], until the subscription has this age. An older one would know them.
+    pub(crate) async fn settle(&self, age: Duration) {
+        self.wait(age.saturating_sub(self.since.elapsed())).await;
     }
 
     /// Subscribes to the replicas and their changes.

@@ -2,10 +2,10 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use opus_apps::AppRef;
+use opus_apps::{AppRef, PeerName};
 use opus_core::{NodeId, OverlayId};
-use opus_reach::NamedHost;
-use opus_site::routes::{Target, Unreached};
+use opus_reach::{NamedHost, PortSet, Protocol};
+use opus_site::routes::{Port, Target, Unreached};
 use opus_transport::task::lock;
 use tokio::{
     sync::watch,
@@ -54,10 +54,16 @@ impl HostRequest {
         }
     }
 
-    /// Nodes announce only the first TCP port of each replica under the number that clients use.
     fn is_announced(&self, found: &ReplicaSet) -> bool {
-        let mut ports = found.replicas.iter().flat_map(|it| &it.first_ports);
-        (self.port).is_none_or(|port| !self.is_udp && ports.any(|&first| first == port))
+        (self.port).is_none_or(|port| {
+            has_port(
+                found,
+                Port {
+                    udp: self.is_udp,
+                    port,
+                },
+            )
+        })
     }
 }
 
@@ -94,16 +100,18 @@ impl Tunnels {
         (at.elapsed() < REPORT_TIME).then_some(failure)
     }
 
-    /// Whether the service of a machine's name is known to have all these TCP ports.
-    pub async fn announces(&self, service: &AppRef, ports: &[u16]) -> bool {
+    /// Whether the replicas of `service` are known to have all these ports.
+    pub async fn announces(&self, service: &AppRef, ports: &PortSet) -> bool {
         let Ok(service) = self.follow(service).await else {
             return false;
         };
-        service.wait(REPLICA_WAIT).await;
+        service.settle(REPLICA_WAIT).await;
 
         let found = service.watch().borrow().clone();
-        let first_ports = || found.replicas.iter().flat_map(|it| &it.first_ports);
-        (ports.iter()).all(|port| first_ports().any(|first| first == port))
+        ports.each().all(|(protocol, port)| {
+            let udp = protocol == Protocol::Udp;
+            has_port(&found, Port { udp, port })
+        })
     }
 
     /// Makes a round trip to the far node. A host in a LAN must answer that node too.
@@ -128,7 +136,7 @@ impl Tunnels {
         matches!(reply, Err(Unreached::NoPort | Unreached::Full)).then_some(())
     }
 
-    /// A machine itself passes the ports of its own replicas on to them.
+    /// The machine knows its own replicas sooner, and passes their ports on to them.
     async fn connect_named(
         &self,
         host: &NamedHost,
@@ -152,13 +160,12 @@ impl Tunnels {
                 biased;
                 () = announced => {}
                 reached = to_machine(node) => {
-                    let Err(why) = reached else { return reached };
-                    service.wait(REPLICA_WAIT).await;
-                    let replicas = Arc::clone(&service.watch().borrow().replicas);
-                    if !is_permitted || replicas.iter().all(|it| it.contact.id == node) {
-                        return Err(why);
+                    if reached.is_err() {
+                        service.settle(REPLICA_WAIT).await;
                     }
-                    return to_service().await.map_err(|_| why);
+                    if reached.is_ok() || !request.is_announced(&service.watch().borrow()) {
+                        return reached;
+                    }
                 }
             }
         }
@@ -223,7 +230,11 @@ impl Tunnels {
             }
         };
 
-        let name = roster.word_for(node);
+        let name = if roster.guests.contains(&self.handle.me()) {
+            PeerName(node).to_string()
+        } else {
+            roster.word_for(node)
+        };
         let place = if host.is_empty() {
             name.clone()
         } else {
@@ -250,4 +261,8 @@ impl Tunnels {
         };
         HostFailure { why, cause, fix }
     }
+}
+
+fn has_port(found: &ReplicaSet, port: Port) -> bool {
+    found.replicas.iter().any(|replica| replica.has_port(port))
 }

@@ -20,7 +20,7 @@ use tokio::{
     net::TcpStream,
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
     task::coop,
-    time::{interval, sleep, timeout},
+    time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -44,6 +44,8 @@ const QUEUED_BYTES_MAX: usize = 8 << 20;
 const DATAGRAM_COST: usize = 128;
 const ECHO_COST: usize = 16 << 10;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Time for the resets of all sockets to pass the device, before it is closed.
+const RESET_TIME: Duration = Duration::from_millis(200);
 /// The kernel answers a probe at once, so this covers only the wait for the device's reader.
 const PROBE_CHECKS: [Duration; 3] = [
     Duration::from_millis(2),
@@ -90,8 +92,10 @@ impl Drop for InstalledDevice<'_> {
 }
 
 impl Tunnels {
-    /// Serves the device until dropped. Errors: it is gone, or the node has one already.
-    pub async fn run_device(&self, file: DeviceFile) -> io::Result<()> {
+    /// Serves the device until `end`, and then resets its connections.
+    ///
+    /// Errors: it is gone, or the node has one already.
+    pub async fn run_device(&self, file: DeviceFile, end: impl Future) -> io::Result<()> {
         let flows = DeviceFlows {
             translator: Translator::new(self.own_address(), self.block().mirror()),
             queues: BTreeMap::new(),
@@ -107,18 +111,19 @@ impl Tunnels {
             Some(_) => return Err(io::ErrorKind::AlreadyExists.into()),
             free => *free = Some(Arc::clone(&device)),
         }
-        let _installed = InstalledDevice(self);
+        let installed = InstalledDevice(self);
 
-        let expiry = async {
-            let mut ticks = interval(EXPIRY_INTERVAL);
-            while !device.ended.is_cancelled() {
-                ticks.tick().await;
+        let lifetime = async {
+            let mut end = std::pin::pin!(end);
+            while timeout(EXPIRY_INTERVAL, &mut end).await.is_err() {
                 device.with(|flows, now| flows.translator.expire(now));
             }
+            drop(installed);
+            sleep(RESET_TIME).await;
         };
         tokio::select! {
             ended = self.read_frames(&device) => ended,
-            () = expiry => Ok(()),
+            () = lifetime => Ok(()),
         }
     }
 

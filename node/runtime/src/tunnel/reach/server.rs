@@ -128,8 +128,10 @@ impl Tunnels {
     async fn connect_for(&self, visit: Visit) -> io::Result<(Box<dyn End>, Option<DeviceFlow>)> {
         let (protocol, port) = visit.port.unwrap_or((Protocol::Tcp, ECHO_PORT));
         let ip = match (visit.host, self.device()) {
-            (Some(host), _) if self.is_in_lan(host) => host.into(),
-            (Some(_), _) => return Err(io::ErrorKind::PermissionDenied.into()),
+            (Some(host), _) if self.is_beyond_lan(host) => {
+                return Err(io::ErrorKind::PermissionDenied.into());
+            }
+            (Some(host), _) => host.into(),
             (None, None) => outer_address()?,
             (None, Some(device)) => {
                 let client = self.address_of(visit.peer).await.ok_or_else(cut)?;
@@ -147,24 +149,37 @@ impl Tunnels {
 
     /// The address with which the clients of `machine` appear at the device.
     pub(super) async fn address_of(&self, machine: NodeId) -> Option<Ipv4Addr> {
-        let slot = self.with_addresses(|book| book.assign(HostId::Machine(machine), true));
+        // In an open network, `anyone` includes as many ids as a stranger cares to make.
+        let is_trusted = self.handle.gatekeeper().is_some()
+            || self.with_hosts(|hosts| {
+                hosts
+                    .rules
+                    .all()
+                    .iter()
+                    .any(|it| it.who.machines.contains(&machine))
+            });
+        let slot = self.with_addresses(|book| book.assign(HostId::Machine(machine), is_trusted));
         Some(self.block().address(slot.await?))
     }
 
     /// A rule for a LAN must lend neither this machine's ports nor its rights at other machines.
-    fn is_in_lan(&self, ip: Ipv4Addr) -> bool {
+    pub fn is_beyond_lan(&self, ip: Ipv4Addr) -> bool {
         let is_special = ip.is_loopback() || ip.is_link_local() || ip.octets()[0] == 0;
         let is_for_many = ip.is_multicast() || ip.is_broadcast();
         let is_ours = self.block().slot(ip).is_some()
             || self.with_hosts(|hosts| hosts.lans.locate(ip).is_some());
+        let is_listed = || local_subnets().iter().any(|net| net.addr() == ip);
         // Only an address of this machine is its own source. That also finds those on loopback.
         let is_own = || {
-            let socket = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-            socket.connect((ip, ECHO_PORT))?;
-            let is_listed = local_subnets().iter().any(|net| net.addr() == ip);
-            io::Result::Ok(is_listed || socket.local_addr()?.ip() == ip)
+            let Ok(socket) = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)) else {
+                return true;
+            };
+            let source = socket
+                .connect((ip, ECHO_PORT))
+                .and_then(|()| socket.local_addr());
+            source.is_ok_and(|source| source.ip() == ip)
         };
-        !(is_special || is_for_many || is_ours) && is_own().is_ok_and(|is_own| !is_own)
+        is_special || is_for_many || is_ours || is_listed() || is_own()
     }
 
     async fn until_denied(&self, Visit { peer, host, port }: Visit) {

@@ -109,6 +109,14 @@ async fn lan_lends_nothing(bed: &Bed) -> anyhow::Result<()> {
     ensure!(get(bed, NAS, "10.8.1.12").await? == "c2 192.168.1.11");
     get(bed, NAS, "kiosk.opus").await?;
 
+    for void in ["127.0.0.1", "192.168.1.11", "10.119.0.0/16"] {
+        ensure!(
+            command(bed, NAS, &format!("allow laptop {void}"))
+                .await
+                .is_err(),
+            "{void}"
+        );
+    }
     command(bed, NAS, "allow laptop 0.0.0.0/0").await?;
     bed.net.host(NAS)?.ip("address add 172.20.0.1/32 dev lo")?;
     let kiosk = office::resolve("kiosk.opus")?.to_string();
@@ -165,6 +173,7 @@ pub(in crate::cases) async fn ports(bed: &mut Bed, _: Duration) -> anyhow::Resul
     }
 
     survives_a_crash(bed, &laptop).await?;
+    survives_its_keeper(bed).await?;
     command(bed, SERVER, "members rename nas Büro").await?;
     let renamed = eventually("the new name resolves", async || {
         office::resolve("buro.opus").is_ok_and(|address| address.to_string() == nas)
@@ -174,6 +183,8 @@ pub(in crate::cases) async fn ports(bed: &mut Bed, _: Duration) -> anyhow::Resul
         took <= scaled(Duration::from_secs(5)),
         "a new name takes {took:?}"
     );
+
+    no_member_takes_a_label(bed).await?;
 
     let open = connect_to(bed, LAPTOP, &nas, SERVER_PORT).await?;
     bed.crash(NAS).await?;
@@ -276,6 +287,37 @@ async fn survives_a_crash(bed: &mut Bed, laptop: &str) -> anyhow::Result<()> {
     })
     .await?;
     fails(connect(bed, 80), ConnectionRefused).await.map(drop)
+}
+
+/// The node resets the clients of a keeper that is killed. The next one removes what that has left.
+async fn survives_its_keeper(bed: &Bed) -> anyhow::Result<()> {
+    let open = connect(bed, SERVER_PORT).await?;
+    sh(
+        bed,
+        LAPTOP,
+        "kill -9 $(cat /run/opus-reach-$(stat -Lc %i /proc/self/ns/net).lock)",
+    )
+    .await?;
+    is_cut(open).await?;
+    eventually("the device ends", async || {
+        sh(bed, LAPTOP, "ip link show opus0").await.is_err()
+    })
+    .await?;
+    office::turn_on(bed, LAPTOP).await.map(drop)
+}
+
+async fn no_member_takes_a_label(bed: &mut Bed) -> anyhow::Result<()> {
+    let id = bed.status(NAS).await.context("no status")?.peer_id;
+    eventually("kiosk knows the name", async || {
+        command(bed, KIOSK, "ping buro.opus").await.is_ok()
+    })
+    .await?;
+    for name in ["buro", &id[8..14].to_lowercase()] {
+        let script = format!("$OPUS share 80 --name {name} --to members --keep || echo $?");
+        let exit = sh(bed, KIOSK, &script).await?;
+        ensure!(exit == "4", "kiosk takes the name {name}: {exit}");
+    }
+    Ok(())
 }
 
 /// A clean end would pass truncated data off as complete.

@@ -4,7 +4,10 @@ use std::{fs, io::ErrorKind::ConnectionRefused, net::Ipv4Addr, time::Duration};
 
 use anyhow::ensure;
 use opus_harness::noise;
-use tokio::time::Instant;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    time::Instant,
+};
 
 use super::office::{
     self, KIOSK, LAPTOP, NAS, PRINTER, connect_to, eventually, fails, get, serve, sh,
@@ -129,6 +132,8 @@ async fn without_root(bed: &Bed) -> anyhow::Result<()> {
         }
     }
 
+    cut_download_fails(bed).await?;
+
     let jump = format!(
         "ssh -p7000 {} -oProxyCommand=\"$OPUS forward %h -:%p\"",
         OPTIONS.join(" ")
@@ -144,6 +149,31 @@ async fn without_root(bed: &Bed) -> anyhow::Result<()> {
         ensure!(sh(bed, LAPTOP, &page).await?.contains(nas), "{page}");
     }
     Ok(())
+}
+
+/// A response without a length ends with its connection, so only a reset shows the cut.
+async fn cut_download_fails(bed: &Bed) -> anyhow::Result<()> {
+    let listener = bed.listen(NAS, 82)?;
+    command(bed, NAS, "allow laptop 82").await?;
+    let server = async {
+        let (mut stream, _) = listener.accept().await?;
+        stream.read_u8().await?;
+        stream
+            .write_all(b"HTTP/1.0 200 OK\r\n\r\nthe first part")
+            .await?;
+        let part = directory(LAPTOP).join("part");
+        eventually("a part arrives", async || part.exists()).await?;
+        command(bed, NAS, "allow laptop 82 --remove")
+            .await
+            .map(|_| stream)
+    };
+
+    let (server, client) = tokio::join!(
+        server,
+        get(bed, LAPTOP, "-N -o part -x localhost:1080 nas.opus:82")
+    );
+    ensure!(client.is_err(), "a cut download passes as complete");
+    server.map(drop)
 }
 
 /// Servers on loopback, whose shares have the machine's name and another one.
@@ -185,5 +215,18 @@ async fn services(bed: &Bed) -> anyhow::Result<()> {
     ] {
         fails(connect_to(bed, host, server, port), ConnectionRefused).await?;
     }
-    Ok(())
+
+    for (host, line) in [
+        (LAPTOP, "nas 0:8082"),
+        (LAPTOP, "nas.opus 0:81 0:8082"),
+        (KIOSK, "wiki.opus 0:80"),
+    ] {
+        let exit = sh(bed, host, &format!("$OPUS forward {line} || echo $?")).await?;
+        ensure!(exit == "4", "forward {line}: {exit}");
+    }
+    command(bed, KIOSK, "forward nas 9000:81 --keep").await?;
+    command(bed, NAS, "shares stop nas").await?;
+    command(bed, KIOSK, "forward nas 9000:22 --keep")
+        .await
+        .map(drop)
 }
