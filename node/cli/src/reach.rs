@@ -2,12 +2,12 @@
 
 mod keeper;
 mod lock;
+mod wait;
 
 use std::{
     io::{self, Write},
     net::{Ipv4Addr, UdpSocket},
     path::Path,
-    time::Duration,
 };
 
 use opus_apps::PeerName;
@@ -21,9 +21,8 @@ use opus_ipc::{
 };
 use opus_reach::{ZONES, parse_lan};
 use serde_json::json;
-use tokio::time::{Instant, sleep};
 
-use self::lock::KeeperLock;
+use self::{lock::KeeperLock, wait::eventually};
 use super::{
     args::Global,
     audience::Population,
@@ -33,10 +32,6 @@ use super::{
     output::{Output, note, table},
     service,
 };
-
-/// Time for the keeper to start, to end or to apply a change, and the interval of the checks.
-const KEEPER_TIMEOUT: Duration = Duration::from_secs(10);
-const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Options of `reach`.
 #[derive(Clone, Debug, clap::Args)]
@@ -225,17 +220,6 @@ async fn find_node(global: &Global) -> Result<Client, Failure> {
 async fn socket_of(client: &Client) -> Result<String, Failure> {
     let socket = client.call(&NodeStatus {}).await?.socket;
     Ok(socket)
-}
-
-async fn eventually(mut is_so: impl AsyncFnMut() -> bool) -> bool {
-    let deadline = Instant::now() + KEEPER_TIMEOUT;
-    while !is_so().await {
-        if Instant::now() >= deadline {
-            return false;
-        }
-        sleep(CHECK_INTERVAL).await;
-    }
-    true
 }
 
 fn require_root() -> Result<(), Failure> {

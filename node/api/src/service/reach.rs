@@ -17,7 +17,7 @@ use opus_ipc::{
 };
 use opus_member::names::ID_LETTERS;
 use opus_reach::{
-    Directory, Ipv4Net, LanError, LanRoute, NamedHost, PortSet, RuleError, ZONES, label_of,
+    HostDirectory, Ipv4Net, LanError, LanRoute, NamedHost, PortSet, RuleError, ZONES, label_of,
     parse_lan, short_label,
 };
 use opus_runtime::{
@@ -211,7 +211,7 @@ async fn machine_of(ctx: &ServiceCtx, name: &str) -> Result<Option<String>, Faul
     let app = AppRef::from_input(name).ok();
     let is_free = ctx.handle.ask(move |core| {
         let meant = app.and_then(|app| core.site().app(&app).ok());
-        let own = Directory::service_of(core.site().roster(), machine);
+        let own = HostDirectory::service_of(core.site().roster(), machine);
         meant.is_none_or(|row| Some(&row.app.app) == own.as_ref())
     });
     Ok(is_free.await?.then(|| machine_name(ctx, machine)))

@@ -88,7 +88,8 @@ pub(crate) fn proxy(global: &Global, args: &ProxyArgs) -> Result<Exit, Failure> 
         })?;
         let listen = listener.local_addr()?;
         let text = format!(
-            "{listen} leads to NAME.opus, by SOCKS5 or HTTP; for a browser: http://{listen}/proxy.pac"
+            "{listen} leads to NAME.opus, by SOCKS5 or HTTP; \
+             for a browser: http://{listen}/proxy.pac"
         );
         session.event("ready", json!({"listen": [listen]}), &text);
 

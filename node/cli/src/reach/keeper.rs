@@ -17,7 +17,10 @@ use opus_reach::{AddressBlock, Ipv4Net, hosts_file, is_private, overlaps, parse_
 use opus_runtime::{sys::abort_connections, tunnel::local_subnets};
 use tokio::{io::AsyncReadExt, time::sleep};
 
-use super::lock::KeeperLock;
+use super::{
+    lock::KeeperLock,
+    wait::{CHECK_INTERVAL, eventually},
+};
 use crate::{
     args::Global,
     connect::connect,
@@ -72,7 +75,7 @@ pub(super) async fn run(
         .address
         .inspect(|&address| abort_connections(address));
     // The node closes the device as soon as it notices the end of its connection.
-    super::eventually(async || !device::exists()).await;
+    eventually(async || !device::exists()).await;
     let cleaned = clean_up().await;
     result.and(cleaned)
 }
@@ -141,7 +144,7 @@ impl<R: FnOnce(&ReachView) -> io::Result<()>> Keeper<R> {
             let is_starting = self.report.is_some();
             tokio::select! {
                 _ = control.read_u8() => return Ok(()),
-                () = sleep(if is_starting { super::CHECK_INTERVAL } else { POLL_INTERVAL }) => {}
+                () = sleep(if is_starting { CHECK_INTERVAL } else { POLL_INTERVAL }) => {}
             }
 
             // A full disk must not cut connections. `doctor` reports missing names.

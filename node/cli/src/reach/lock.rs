@@ -6,6 +6,7 @@ use std::{
     path::PathBuf,
 };
 
+use super::wait::eventually;
 use crate::{
     exit::{Exit, Failure},
     sys,
@@ -38,7 +39,7 @@ impl KeeperLock {
             lock = acquire().transpose();
             lock.is_some()
         };
-        super::eventually(is_free).await;
+        eventually(is_free).await;
         lock.unwrap_or_else(|| {
             Err(Failure::new(
                 Exit::TimedOut,

@@ -104,7 +104,7 @@ pub(super) const ROOMS: &[Room] = &[
     room("opus-stack", "behaviours/stack", Kind::Pure,
         "apps core dicast market model overlay probe relay site"),
     room("opus-tunnel", "behaviours/tunnel", Kind::Pure, "core site"),
-    room("opus-reach", "behaviours/reach", Kind::Pure, "apps core member"),
+    room("opus-reach", "node/reach", Kind::Pure, "apps core member"),
     room("opus-swarm", "behaviours/swarm", Kind::Network, "core"),
     room("opus-congestion", "node/congestion", Kind::Pure, "core"),
     room("opus-content", "node/content", Kind::Plain, "apps fetch ipc keys text"),

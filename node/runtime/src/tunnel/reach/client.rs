@@ -55,15 +55,8 @@ impl HostRequest {
     }
 
     fn is_announced(&self, found: &ReplicaSet) -> bool {
-        (self.port).is_none_or(|port| {
-            has_port(
-                found,
-                Port {
-                    udp: self.is_udp,
-                    port,
-                },
-            )
-        })
+        let udp = self.is_udp;
+        (self.port).is_none_or(|port| has_port(found, Port { udp, port }))
     }
 }
 

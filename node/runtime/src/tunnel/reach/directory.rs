@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc, time::Duration};
 use opus_apps::{AppKind, AppRef, RosterView};
 use opus_core::NodeId;
 use opus_member::MachineRecord;
-use opus_reach::{Directory, HostId, KnownService, NamedHost, without_zone};
+use opus_reach::{HostDirectory, HostId, KnownService, NamedHost, without_zone};
 use tokio::time::Instant;
 
 use crate::{
@@ -39,7 +39,7 @@ pub struct HostList {
 pub(super) struct CachedDirectory {
     read_at: Instant,
     sources: NameSources,
-    directory: Arc<Directory>,
+    directory: Arc<HostDirectory>,
     revision: u64,
     list: Option<Arc<HostList>>,
 }
@@ -111,7 +111,7 @@ impl Tunnels {
 
     async fn look_up(
         &self,
-        find: impl Fn(&Directory) -> Option<HostId>,
+        find: impl Fn(&HostDirectory) -> Option<HostId>,
     ) -> Result<Option<Destination>, Stopped> {
         let mut slot = self.reach_state().directory.lock().await;
         for age_max in [AGE_MAX, Duration::ZERO] {
@@ -157,7 +157,7 @@ impl Tunnels {
 
 impl CachedDirectory {
     fn new(sources: NameSources, revision: u64) -> Self {
-        let directory = Directory::new(&sources.roster, &sources.machines, &sources.services);
+        let directory = HostDirectory::new(&sources.roster, &sources.machines, &sources.services);
         Self {
             read_at: Instant::now(),
             directory: directory.into(),

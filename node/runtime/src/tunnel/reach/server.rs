@@ -8,7 +8,7 @@ use std::{
 use futures::future::OptionFuture;
 use opus_apps::overlay_of;
 use opus_core::NodeId;
-use opus_reach::{Directory, HostId, Protocol};
+use opus_reach::{HostDirectory, HostId, Protocol};
 use opus_site::routes::{Target, Unreached};
 use opus_transport::net::addr::{is_link_local, own_subnets};
 use tokio::{
@@ -50,7 +50,7 @@ impl Tunnels {
         if target.service != MACHINE || target.port.is_none() {
             return target;
         }
-        let own = Directory::service_of(&self.handle.roster().borrow(), self.handle.me());
+        let own = HostDirectory::service_of(&self.handle.roster().borrow(), self.handle.me());
         let Some(service) = own.and_then(|app| Some(overlay_of(&app.name, &app.owner?))) else {
             return target;
         };
@@ -99,10 +99,11 @@ impl Tunnels {
         let (mut server, flow) = connected.map_err(io::Error::other)?;
 
         let mut client = channel.counted(self.handle.traffic(), payload_for(peer));
+        let device_ends = OptionFuture::from(flow.as_ref().map(DeviceFlow::until_device_ends));
         tokio::select! {
             carried = proxy(&mut client, &mut *server, self.clients(), || ()) => carried,
             () = self.until_denied(visit) => Err(cut()),
-            Some(()) = OptionFuture::from(flow.as_ref().map(DeviceFlow::until_device_ends)) => Err(cut()),
+            Some(()) = device_ends => Err(cut()),
         }
     }
 

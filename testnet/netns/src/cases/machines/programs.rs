@@ -31,9 +31,11 @@ $user $bin/initdb --no-sync --username=guest db >/dev/null
 echo "host all guest $LAPTOP/32 trust" >db/pg_hba.conf
 $user $bin/postgres -D db -h 0.0.0.0 -k '' -c shared_buffers=1MB >/dev/null 2>&1 &
 printf 'server:\n interface: 0.0.0.0\n access-control: 10.0.0.0/8 allow\n username: ""\n chroot: ""
- pidfile: ""\n local-zone: "." static\n local-data: "printer.office. A 192.168.1.12"\n' >unbound.conf
+ pidfile: ""\n local-zone: "." static
+ local-data: "printer.office. A 192.168.1.12"\n' >unbound.conf
 /usr/sbin/unbound -d -c unbound.conf >/dev/null 2>&1 &
-git init -q repo; cp file repo; git -C repo add .; git -C repo -c user.name=a -c user.email=a@b commit -qm a
+git init -q repo; cp file repo; git -C repo add .
+git -C repo -c user.name=a -c user.email=a@b commit -qm a
 "#;
 const CHROMIUM: &str = "chromium --headless --no-sandbox --disable-gpu --no-first-run --dump-dom \
                         --disable-background-networking --disable-dev-shm-usage";

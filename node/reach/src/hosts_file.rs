@@ -1,6 +1,7 @@
 //! The marked block in `/etc/hosts`. All other bytes of the file stay as they are.
 
-use std::{fmt::Write, net::Ipv4Addr};
+use core::net::Ipv4Addr;
+use std::fmt::Write;
 
 use crate::directory::{ZONES, without_zone};
 

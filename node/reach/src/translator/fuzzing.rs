@@ -1,6 +1,7 @@
 //! The fuzz target: any frames, between any calls of the node.
 
-use std::{net::Ipv4Addr, time::Duration};
+use core::net::Ipv4Addr;
+use std::time::Duration;
 
 use opus_core::Time;
 

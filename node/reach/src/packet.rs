@@ -2,7 +2,7 @@
 //!
 //! The header lets the kernel pass large segments, and leave their checksums uncomputed.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use core::net::{Ipv4Addr, SocketAddrV4};
 
 use etherparse::{
     Icmpv4Type, IpNumber, Ipv4Header, Ipv4HeaderSlice, Ipv4Slice, PacketBuilder, TcpHeader,

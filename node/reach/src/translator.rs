@@ -12,18 +12,15 @@ mod fuzzing;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::VecDeque,
-    net::{Ipv4Addr, SocketAddrV4},
-    time::Duration,
-};
+use core::net::{Ipv4Addr, SocketAddrV4};
+use std::{collections::VecDeque, time::Duration};
 
 use etherparse::{
     IcmpEchoHeader, Icmpv4Slice, Icmpv4Type, IpNumber, UdpSlice, icmpv4::DestUnreachableHeader,
 };
 use opus_core::Time;
 
-use self::flows::{Flow, FlowKey, FlowState, FlowTable, PairSide, SocketPair};
+use self::flows::{FlowKey, FlowState, FlowTable, PacketFlow, PairSide, SocketPair};
 pub use self::{flows::FlowId, fuzzing::fuzz};
 use crate::packet::{self, Packet, Protocol, Segment};
 
@@ -195,7 +192,7 @@ impl Translator {
     /// The node is done with `flow`. A connection stays until its last segments have passed.
     pub fn release(&mut self, now: Time, flow: FlowId) {
         match self.flows.get(flow) {
-            Some(Flow {
+            Some(PacketFlow {
                 state: FlowState::Paired(pair),
                 used,
                 ..
@@ -206,7 +203,7 @@ impl Translator {
 
     /// Ends the flows that have been silent for too long.
     pub fn expire(&mut self, now: Time) {
-        let is_over = |flow: &&Flow| {
+        let is_over = |flow: &&PacketFlow| {
             let is_kept = match &flow.state {
                 FlowState::Paired(pair) => !pair.is_released,
                 FlowState::Sending => false,
@@ -276,7 +273,7 @@ impl Translator {
     }
 
     fn on_syn(&mut self, now: Time, key: FlowKey, syn: &Segment) -> Option<DeviceEvent<'static>> {
-        if let Some(Flow { id, state, .. }) = self.flows.find(key) {
+        if let Some(PacketFlow { id, state, .. }) = self.flows.find(key) {
             let (id, first) = match state {
                 FlowState::Held(offer) => (*id, Some(*offer)),
                 FlowState::Paired(pair) => (*id, pair.offers[0]),

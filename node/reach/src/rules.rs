@@ -2,7 +2,7 @@
 //!
 //! Rules only permit, so they have no order. They name a machine by its id.
 
-use std::net::Ipv4Addr;
+use core::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 use opus_apps::{Audience, Circle, RosterView};
@@ -66,7 +66,7 @@ impl Rules {
         Self::bounded(rules)
     }
 
-    /// Returns the rules after `allow WHO [LAN] [PORTS] --remove`. Without either, all of `who` end.
+    /// The rules after `allow WHO [LAN] [PORTS] --remove`. Without both, `who` keeps none.
     pub fn without(
         &self,
         who: &Audience,

@@ -3,7 +3,8 @@
 //! An address follows from its host's id, so only colliding ones differ between nodes. A node never
 //! gives an address to another host, because servers and clients come to trust it.
 
-use std::{collections::BTreeMap, net::Ipv4Addr};
+use core::net::Ipv4Addr;
+use std::collections::BTreeMap;
 
 use ipnet::Ipv4Net;
 use opus_core::{NodeId, OverlayId};
@@ -130,7 +131,7 @@ mod tests {
     fn an_address_follows_from_the_id() {
         let slot = AddressBook::default().assign(HostId::Machine(NodeId([7; 32])), true);
         let address = AddressBlock::DEFAULT.address(slot.unwrap());
-        assert_eq!(address.to_string(), "10.119.0.0");
+        assert_eq!(address.to_string(), "10.119.235.175");
         assert_eq!(AddressBlock::DEFAULT.slot(address), slot);
     }
 

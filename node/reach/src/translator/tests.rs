@@ -1,3 +1,5 @@
+//! The translator, with packets as the kernel would send them.
+
 use etherparse::{PacketBuilder, TcpHeader, TcpOptionElement, TcpSlice, checksum::Sum16BitWords};
 use opus_core::Seed;
 use rand::RngExt;

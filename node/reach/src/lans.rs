@@ -1,6 +1,6 @@
 //! The LANs of other machines, and the addresses under which they appear here.
 
-use std::net::Ipv4Addr;
+use core::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 use opus_core::NodeId;

@@ -1,9 +1,7 @@
 //! The table of flows. Each has a port of its own, by which the node's sockets name it.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddrV4,
-};
+use core::net::SocketAddrV4;
+use std::collections::{BTreeMap, BTreeSet};
 
 use opus_core::Time;
 
@@ -30,7 +28,7 @@ pub(super) struct FlowKey {
 }
 
 #[derive(Debug)]
-pub(super) struct Flow {
+pub(super) struct PacketFlow {
     pub(super) id: FlowId,
     pub(super) key: FlowKey,
     pub(super) used: Time,
@@ -76,7 +74,7 @@ pub(super) enum PairSide {
 
 #[derive(Debug, Default)]
 pub(super) struct FlowTable {
-    flows: BTreeMap<u16, Flow>,
+    flows: BTreeMap<u16, PacketFlow>,
     ports: BTreeMap<FlowKey, u16>,
     /// The ports of the flows that are `Held`, and of those that are `Sending`.
     held: BTreeSet<u16>,
@@ -134,7 +132,7 @@ impl FlowTable {
         let (key, serial) = (key_of(port), self.serial);
         let id = FlowId { port, serial };
         self.ports.insert(key, port);
-        let flow = Flow {
+        let flow = PacketFlow {
             id,
             key,
             used: now,
@@ -144,7 +142,7 @@ impl FlowTable {
         Some(id)
     }
 
-    pub(super) fn remove(&mut self, id: FlowId) -> Option<Flow> {
+    pub(super) fn remove(&mut self, id: FlowId) -> Option<PacketFlow> {
         self.get(id)?;
         let flow = self.flows.remove(&id.port)?;
         self.ports.remove(&flow.key);
@@ -169,19 +167,19 @@ impl FlowTable {
         Some(())
     }
 
-    pub(super) fn get(&mut self, id: FlowId) -> Option<&mut Flow> {
+    pub(super) fn get(&mut self, id: FlowId) -> Option<&mut PacketFlow> {
         self.at_port(id.port).filter(|flow| flow.id == id)
     }
 
-    pub(super) fn at_port(&mut self, port: u16) -> Option<&mut Flow> {
+    pub(super) fn at_port(&mut self, port: u16) -> Option<&mut PacketFlow> {
         self.flows.get_mut(&port)
     }
 
-    pub(super) fn find(&mut self, key: FlowKey) -> Option<&mut Flow> {
+    pub(super) fn find(&mut self, key: FlowKey) -> Option<&mut PacketFlow> {
         self.flows.get_mut(self.ports.get(&key)?)
     }
 
-    pub(super) fn all(&self) -> impl ExactSizeIterator<Item = &Flow> {
+    pub(super) fn all(&self) -> impl ExactSizeIterator<Item = &PacketFlow> {
         self.flows.values()
     }
 
@@ -189,7 +187,7 @@ impl FlowTable {
         self.held.len()
     }
 
-    pub(super) fn sending(&self) -> impl ExactSizeIterator<Item = &Flow> {
+    pub(super) fn sending(&self) -> impl ExactSizeIterator<Item = &PacketFlow> {
         self.sending.iter().map(|port| &self.flows[port])
     }
 }

@@ -30,7 +30,7 @@ pub struct KnownService {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Directory {
+pub struct HostDirectory {
     /// Without their zone. All bearers have the best rank that the name has.
     names: BTreeMap<String, (NameRank, BTreeSet<HostId>)>,
     services: BTreeMap<HostId, AppRef>,
@@ -47,7 +47,7 @@ enum NameRank {
     Derived,
 }
 
-impl Directory {
+impl HostDirectory {
     pub fn new(
         roster: &RosterView,
         machines: &BTreeSet<NodeId>,
@@ -193,12 +193,12 @@ mod tests {
         roster.names.insert(name.to_owned(), record);
     }
 
-    fn directory(roster: &RosterView, service: &str, has_short_name: bool) -> Directory {
+    fn directory(roster: &RosterView, service: &str, has_short_name: bool) -> HostDirectory {
         let service = KnownService {
             app: AppRef::new(service, OWNER),
             has_short_name,
         };
-        Directory::new(roster, &[NAS, OTHER].into(), &[service])
+        HostDirectory::new(roster, &[NAS, OTHER].into(), &[service])
     }
 
     fn service(name: &str) -> HostId {

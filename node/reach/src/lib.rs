@@ -1,8 +1,8 @@
 //! Lets unmodified programs reach machines, their LANs and services by name.
 //!
-//! The serving machine decides by its [`Rules`]. At the client, a [`Directory`] gives each machine
-//! and service its names, and an [`AddressBook`] its address. The [`Translator`] turns the packets
-//! for these addresses into ordinary sockets of the node, which tunnels then carry.
+//! The serving machine decides by its [`Rules`]. At the client, a [`HostDirectory`] gives each
+//! machine and service its names, and an [`AddressBook`] its address. The [`Translator`] turns the
+//! packets for these addresses into ordinary sockets of the node, which tunnels then carry.
 //!
 //! Nothing here has a clock, I/O or randomness.
 
@@ -22,7 +22,7 @@ pub use opus_member::names::{label_of, short_label};
 
 pub use self::{
     addresses::{AddressBlock, AddressBook, HostId},
-    directory::{Directory, KnownService, NamedHost, ZONES, without_zone},
+    directory::{HostDirectory, KnownService, NamedHost, ZONES, without_zone},
     lans::{LanError, LanRoute, LanRoutes, is_private, overlaps, parse_lan},
     packet::{FRAME_BYTES_MAX, Protocol},
     ports::{PortError, PortSet},
