@@ -38,13 +38,15 @@ pub fn has_block(file: &[u8]) -> bool {
 /// Returns `file` without its blocks. Lines that someone has added within one stay.
 pub fn without_block(file: &[u8]) -> Vec<u8> {
     let (mut rest, mut is_inside, mut lacks_break) = (Vec::new(), false, false);
-    for line in file.split_inclusive(|&byte| byte == b'\n') {
+    let mut lines = file.split_inclusive(|&byte| byte == b'\n').peekable();
+    let is_begin = |line: &[u8]| line.trim_ascii() == BEGIN.trim().as_bytes();
+    while let Some(line) = lines.next() {
         let text = String::from_utf8_lossy(line);
-        if text.trim() == BEGIN.trim() {
+        if line == b"\n" && lines.next_if(|next| is_begin(next)).is_some() {
             is_inside = true;
-            if !lacks_break && rest.pop_if(|byte| *byte == b'\n').is_some() {
-                lacks_break = rest.last().is_some_and(|&byte| byte != b'\n');
-            }
+        } else if is_begin(line) {
+            is_inside = true;
+            lacks_break |= rest.pop_if(|byte| *byte == b'\n').is_some();
         } else if text.trim() == END.trim() {
             is_inside = false;
         } else if !(is_inside && is_ours(&text)) {
