@@ -101,11 +101,19 @@ impl ForwardArgs {
                 .then(|| words.join(" ")),
         };
         let is_for_service = self.access.is_given() || client.welcome().role == Role::Component;
-        if !is_for_service && let Some(host) = client.call(&query).await?.host {
-            return Ok(host);
+        let found = if is_for_service {
+            None
+        } else {
+            client.call(&query).await?.host
+        };
+        match found {
+            Some(host) if Tunnels::is_host(&host) => Ok(host),
+            Some(service) => self.access.enter(client, &service).await,
+            None => {
+                let name = opus_reach::without_zone(&self.app).unwrap_or(&self.app);
+                self.access.enter(client, name).await
+            }
         }
-        let name = opus_reach::without_zone(&self.app).unwrap_or(&self.app);
-        self.access.enter(client, name).await
     }
 
     fn ports(&self) -> Vec<PortMap> {

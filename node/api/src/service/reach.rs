@@ -17,8 +17,8 @@ use opus_ipc::{
 };
 use opus_member::names::ID_LETTERS;
 use opus_reach::{
-    HostDirectory, Ipv4Net, LanError, LanRoute, NamedHost, PortSet, RuleError, ZONES, label_of,
-    parse_lan, short_label,
+    HostDirectory, Ipv4Net, LanError, LanRoute, PortSet, RuleError, ZONES, label_of, parse_lan,
+    short_label,
 };
 use opus_runtime::{
     permits::PermitScope,
@@ -179,26 +179,16 @@ pub(super) async fn find(ctx: &ServiceCtx, params: ReachFind) -> Result<FoundHos
         return Ok(FoundHost::default());
     };
 
-    let host = match (resolve(ctx, &host).await?, ports) {
-        (
-            Destination::Named(NamedHost {
-                service: Some(_), ..
-            }),
-            None,
-        )
-        | (Destination::Named(NamedHost { machine: None, .. }), _) => None,
-        (_, None) => return Err(invalid(NO_FIRST_PORT)),
-        (Destination::Lan { .. }, _) => Some(host),
-        (
-            Destination::Named(NamedHost {
-                machine: Some(node),
-                service,
-            }),
-            Some(ports),
-        ) => match service {
-            Some(service) if ctx.tunnels.announces(&service, &ports).await => None,
-            Some(_) | None => Some(machine_name(ctx, node)),
-        },
+    let (machine, service) = match resolve(ctx, &host).await? {
+        Destination::Named(named) => (named.machine.map(|it| machine_name(ctx, it)), named.service),
+        Destination::Lan { .. } => (Some(host), None),
+    };
+    let host = match (machine, service, ports) {
+        (_, None, None) => return Err(invalid(NO_FIRST_PORT)),
+        (Some(host), Some(app), Some(ports)) if !ctx.tunnels.announces(&app, &ports).await => {
+            Some(host)
+        }
+        (host, service, _) => service.map(|app| app.to_string()).or(host),
     };
     Ok(FoundHost { host })
 }
@@ -305,5 +295,5 @@ fn invalid(cause: impl std::fmt::Display) -> Fault {
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 fn unsaved(error: io::Error) -> Fault {
     let msg = format!("the change is in force, but ends with the node: {error}");
-    Fault::new(Code::Internal, msg).help("make room on the disk, and repeat the command")
+    Fault::new(Code::Internal, msg).help("make room on the disk; the next change stores it too")
 }

@@ -117,7 +117,8 @@ pub struct ReachFind {
 /// The result of `reach.find`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundHost {
-    /// A form of the host whose meaning cannot change. `None`: the ports are a service's.
+    /// A form whose meaning cannot change: a host, or the full name of a service that has the
+    /// ports. `None`: the name is for applications to resolve.
     pub host: Option<String>,
 }
 

@@ -4,6 +4,7 @@ use std::{fs, io::ErrorKind::ConnectionRefused, net::Ipv4Addr, time::Duration};
 
 use anyhow::ensure;
 use opus_harness::noise;
+use opus_ipc::message::NodeStatus;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     time::Instant,
@@ -14,7 +15,7 @@ use super::office::{
 };
 use crate::{
     Bed,
-    bed::directory,
+    bed::{ask, directory},
     cases::{
         MB,
         operators::guide::SERVER,
@@ -218,7 +219,9 @@ async fn services(bed: &Bed) -> anyhow::Result<()> {
         fails(connect_to(bed, host, server, port), ConnectionRefused).await?;
     }
 
+    let by_id = format!("{}.opus 0:8082", ask(NAS, &NodeStatus {}).await?.peer_id);
     for (host, line) in [
+        (LAPTOP, &by_id[..]),
         (LAPTOP, "nas 0:8082"),
         (LAPTOP, "nas.opus 0:81 0:8082"),
         (KIOSK, "wiki.opus 0:80"),
