@@ -1,6 +1,6 @@
 //! Building blocks of all Opus protocols: the [`Machine`] trait, time, identities, timers, a
-//! bounded CBOR codec, bounded collections, token buckets, seeds, cache hints, and units of sizes
-//! and rates.
+//! bounded CBOR codec, bounded collections, token buckets, backoff, seeds, cache hints, and units
+//! of sizes and rates.
 //!
 //! A protocol is a sans-I/O state machine. It takes inputs and the current time, and returns
 //! outputs and its next deadline. The same code therefore runs in the simulator, the lab and the
@@ -15,6 +15,7 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
+mod backoff;
 pub mod bounded;
 pub mod bucket;
 pub mod cache;
@@ -37,6 +38,7 @@ pub mod units;
 pub mod wire;
 
 pub use crate::{
+    backoff::Backoff,
     bounded::{BoundedMap, BoundedQueue},
     bucket::Bucket,
     cluster::{ClusterRef, LEVELS_MAX},

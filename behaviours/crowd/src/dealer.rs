@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use opus_core::{NodeId, Time};
+use opus_core::{Backoff, NodeId, Time};
 
 use crate::{
     command::PieceId, kind::Bulk, parity::Holding, partner::Partner, ration::Ration, set::PieceSet,
@@ -24,8 +24,8 @@ const ECHO_MARGIN: Duration = Duration::from_millis(200);
 const FILE_REST: Duration = Duration::from_secs(5);
 /// A partner's echo time counts half after this time without a piece.
 const ECHO_FADING: Duration = Duration::from_secs(30);
-/// An echo time doubles with each missing echo, up to this.
-const ECHO_MAX: Duration = Duration::from_secs(60);
+/// An echo time doubles with each missing echo.
+const MISSED_ECHO: Backoff = Backoff::from_secs(0, 60);
 /// Without any echo, the source's own line may be down. Repeats then leave this many pieces of the
 /// ration for its return.
 const OUTAGE_SPARE: usize = 3;
@@ -95,7 +95,7 @@ struct Deal {
 
 impl Deal {
     fn doubled_echo(&self, now: Time) -> Duration {
-        ECHO_MAX.min(2 * self.echo.max(now.since(self.at)))
+        MISSED_ECHO.after(self.echo.max(now.since(self.at)))
     }
 }
 

@@ -2,22 +2,21 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use opus_core::{Contact, NodeId, Rng, Time};
+use opus_core::{Backoff, Contact, NodeId, Rng, Time};
 use rand::RngExt;
 
 use crate::command::PartnerCandidate;
 
 /// Interval between two samples. It doubles while they name no new member.
-const SAMPLE_INTERVAL: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(8));
+const SAMPLE_INTERVAL: Backoff = Backoff::from_millis(250, 8_000);
 /// Time for a dial, which may include a hole punch.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Hole punches at once. Each takes a circuit at a public node.
 const PUNCHES_MAX: usize = 2;
 /// A node with this many partners punches no holes for further ones.
 const PUNCHED_PARTNERS_MAX: usize = 6;
-/// Pause after a failed punch. It doubles with each further one, up to the given count.
-const PUNCH_PAUSE: Duration = Duration::from_secs(5);
-const DOUBLINGS_MAX: u32 = 6;
+/// Pause after a failed punch.
+const PUNCH_PAUSE: Backoff = Backoff::from_secs(5, 320);
 /// Maximum avoided members. Overflow: the one with the earliest end is forgotten.
 const AVOIDED_MAX: usize = 256;
 
@@ -59,7 +58,7 @@ impl PartnerSearch {
             dials: BTreeMap::new(),
             avoided: BTreeMap::new(),
             sample_at: Time::ZERO,
-            sample_interval: SAMPLE_INTERVAL.0,
+            sample_interval: SAMPLE_INTERVAL.min,
             punch_at: Time::ZERO,
             failed_punches: 0,
         }
@@ -72,12 +71,12 @@ impl PartnerSearch {
     /// Records that a sample was requested.
     pub(crate) fn on_sampled(&mut self, now: Time) {
         self.sample_at = now + self.sample_interval;
-        self.sample_interval = SAMPLE_INTERVAL.1.min(2 * self.sample_interval);
+        self.sample_interval = SAMPLE_INTERVAL.after(self.sample_interval);
     }
 
     /// Requests the next sample soon.
     pub(crate) fn hasten(&mut self, now: Time) {
-        self.sample_interval = SAMPLE_INTERVAL.0;
+        self.sample_interval = SAMPLE_INTERVAL.min;
         self.sample_at = self.sample_at.min(now + self.sample_interval);
     }
 
@@ -145,8 +144,8 @@ impl PartnerSearch {
         let peers: Vec<NodeId> = overdue.map(|(&peer, _)| peer).collect();
         for &peer in &peers {
             if self.dials.remove(&peer).is_some_and(|dial| dial.is_punch) {
-                self.punch_at = now + PUNCH_PAUSE * (1 << self.failed_punches);
-                self.failed_punches = DOUBLINGS_MAX.min(self.failed_punches + 1);
+                self.punch_at = now + PUNCH_PAUSE.nth(self.failed_punches);
+                self.failed_punches = self.failed_punches.saturating_add(1);
             }
             self.avoid(now, peer, Avoidance::Silent);
         }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use opus_core::{Rng, Time};
+use opus_core::{Backoff, Rng, Time};
 use rand::RngExt;
 
 use crate::{rank::Rank, wire::Feeding};
@@ -26,9 +26,8 @@ const SHED_PER_LOSS: f64 = 0.25;
 /// From this pressure on, the last members seem unwilling, and each period adds a part of the rest.
 const PRESSURE_STUBBORN: f64 = 12.0;
 const SHED_PER_PERIOD: f64 = 0.02;
-/// The shortest time of assisting. It doubles with each failed return, up to the given count.
-const ABSENCE: Duration = Duration::from_secs(15);
-const DOUBLINGS_MAX: u32 = 3;
+/// The shortest time of assisting. It doubles with each failed return.
+const ABSENCE: Backoff = Backoff::from_secs(15, 120);
 /// Pressed partners delay a return by at most this, since their own lines may be the cause.
 const RETURN_DELAY_MAX: Duration = Duration::from_secs(120);
 /// Periods that complete a return.
@@ -209,7 +208,7 @@ impl Shedding {
     }
 
     fn make_way(&mut self, now: Time, rng: &mut Rng) -> Stage {
-        let shortest = ABSENCE * (1 << self.absences.min(DOUBLINGS_MAX));
+        let shortest = ABSENCE.nth(self.absences);
         self.absences = self.absences.saturating_add(1);
         Stage::Assisting {
             until: now + shortest.mul_f64(rng.random_range(1.0..2.0)),

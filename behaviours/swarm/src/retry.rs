@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use opus_core::Backoff;
 use web_time::Instant;
 
-/// Maximum consecutive reopenings, with delays from 0.1 s to 1.6 s.
+/// Maximum consecutive reopenings.
 const REOPENINGS_MAX: u32 = 5;
-/// Delay before the first reopening. Doubles with each failure.
-const DELAY_MIN: Duration = Duration::from_millis(100);
+/// Delay before a reopening.
+const DELAY: Backoff = Backoff::from_millis(100, 1_600);
 /// The failure count resets after this long without a failure.
 const RESET_AFTER: Duration = Duration::from_secs(60);
 
@@ -27,7 +28,7 @@ impl Retry {
         if self.failures > REOPENINGS_MAX {
             return None;
         }
-        Some(DELAY_MIN * (1 << (self.failures - 1)))
+        Some(DELAY.nth(self.failures - 1))
     }
 }
 
@@ -50,6 +51,6 @@ mod tests {
         let mut retry = Retry::default();
         while retry.failed().is_some() {}
         tokio::time::advance(RESET_AFTER).await;
-        assert_eq!(retry.failed(), Some(DELAY_MIN));
+        assert_eq!(retry.failed(), Some(DELAY.min));
     }
 }

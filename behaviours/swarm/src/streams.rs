@@ -1,13 +1,11 @@
 //! Raw byte streams between peers.
 //!
-//! [`Behaviour::open`] opens a substream, dialling if needed, and [`Behaviour::inbound`] yields
-//! incoming ones. A substream keeps its connection alive until it is dropped, and its bytes bypass
-//! the swarm task.
+//! [`Behaviour::open_on`] opens a substream on a connection that the caller chooses, and
+//! [`Behaviour::inbound`] yields incoming ones. A substream keeps its connection alive until it is
+//! dropped, and its bytes bypass the swarm task.
 //!
 //! Use few long-lived substreams, with a muxer on top if needed: all protocols share about a
-//! hundred per connection. Direct connections are preferred, since hole punching succeeds within a
-//! second or fails. After [`DIRECT_WAIT`], a circuit is used. `open` waits until its caller gives
-//! up. A caller that can move between connections chooses them itself, with [`Behaviour::open_on`].
+//! hundred per connection.
 
 mod handler;
 
@@ -16,14 +14,9 @@ use std::{
     convert::Infallible,
     fmt,
     task::{Context, Poll},
-    time::Duration,
 };
 
-use futures::{
-    FutureExt,
-    channel::{mpsc, oneshot},
-};
-use futures_timer::Delay;
+use futures::channel::{mpsc, oneshot};
 use libp2p::{
     Multiaddr, PeerId, Stream, StreamProtocol,
     core::{ConnectedPoint, Endpoint, transport::PortUse},
@@ -44,23 +37,10 @@ use crate::{
     identity::{node_id, peer_id},
 };
 
-/// Maximum requests waiting for a connection, over all peers. Overflow: the request fails.
-const WAITING_MAX: usize = 256;
 /// Maximum inbound substreams not yet accepted. Overflow: the new one is closed.
 const INBOUND_MAX: usize = 64;
 /// Concurrent substreams of an honest peer, by default: the current one and its replacement.
 const SUBSTREAMS: u32 = 2;
-
-/// How long a request waits for a direct connection before it uses a circuit.
-pub const DIRECT_WAIT: Duration = Duration::from_millis(1_500);
-
-/// A substream request that waits for a connection.
-struct PendingOpen {
-    peer: NodeId,
-    opening: Opening,
-    /// Time left to wait for a direct connection. `None` once a circuit is acceptable.
-    direct_wait: Option<Delay>,
-}
 
 /// Delivers the result of a request.
 pub type Opening = oneshot::Sender<Stream>;
@@ -79,9 +59,8 @@ pub struct Behaviour {
     is_passive: bool,
     /// Bounded by the swarm's connection limits.
     peers: BTreeMap<NodeId, Connections<ConnectedPoint>>,
-    waiting: Vec<PendingOpen>,
     dials: Dials,
-    /// Pending requests to the swarm: at most one per call of `open`.
+    /// Pending requests to the swarm: at most one per call of `open_on`.
     actions: VecDeque<ToSwarm<Infallible, THandlerInEvent<Self>>>,
     inbound: mpsc::Sender<(NodeId, Stream)>,
     opened: Option<Inbound>,
@@ -106,7 +85,6 @@ impl Behaviour {
             substreams: SUBSTREAMS,
             is_passive: false,
             peers: BTreeMap::new(),
-            waiting: Vec::new(),
             dials: Dials::default(),
             actions: VecDeque::new(),
             inbound,
@@ -137,7 +115,9 @@ impl Behaviour {
 
     /// Whether there is a direct connection to a peer.
     pub fn reaches(&self, peer: NodeId) -> bool {
-        self.direct(peer).is_some()
+        // Relayed connections rank last.
+        let best = self.connections(peer).next();
+        best.is_some_and(|(_, end)| !end.is_relayed())
     }
 
     /// The connections to a peer, the best first.
@@ -159,44 +139,12 @@ impl Behaviour {
     /// Opens a substream on one of the [`Self::connections`].
     pub fn open_on(&mut self, peer: NodeId, id: ConnectionId) -> Requested {
         let (opening, opened) = oneshot::channel();
-        self.request_substream(peer, id, opening);
-        opened
-    }
-
-    /// Opens a substream to `peer`. Its addresses come from the other behaviours.
-    ///
-    /// A failed dial does not cancel the request, because the peer may still dial this node.
-    pub fn open(&mut self, peer: NodeId) -> Requested {
-        if let Some(id) = self.direct(peer) {
-            return self.open_on(peer, id);
-        }
-        let (opening, opened) = oneshot::channel();
-        self.waiting.retain(|it| !it.opening.is_canceled());
-        if self.waiting.len() < WAITING_MAX {
-            self.waiting.push(PendingOpen {
-                peer,
-                opening,
-                direct_wait: Some(Delay::new(DIRECT_WAIT)),
-            });
-            // Dial even if a circuit exists, since a direct address may be known.
-            self.dial(peer);
-        }
-        opened
-    }
-
-    /// The best direct connection to a peer.
-    fn direct(&self, peer: NodeId) -> Option<ConnectionId> {
-        // Relayed connections rank last.
-        let (best, end) = self.connections(peer).next()?;
-        (!end.is_relayed()).then_some(best)
-    }
-
-    fn request_substream(&mut self, peer: NodeId, id: ConnectionId, opening: Opening) {
         self.actions.push_back(ToSwarm::NotifyHandler {
             peer_id: peer_id(&peer),
             handler: NotifyHandler::One(id),
             event: Either::Left(opening),
         });
+        opened
     }
 
     fn handler(&self, peer: PeerId) -> THandler<Self> {
@@ -218,36 +166,9 @@ impl Behaviour {
         if self.is_passive || is_dial_back(event.endpoint) {
             return;
         }
-        let relayed = event.endpoint.is_relayed();
         let rank = Rank::new(event.connection_id, event.endpoint, self.local, node);
         let connections = self.peers.entry(node).or_insert_with(Connections::new);
         connections.insert(rank, event.endpoint.clone());
-        let serves =
-            |it: &mut PendingOpen| it.peer == node && (!relayed || it.direct_wait.is_none());
-        let waited = self.waiting.extract_if(.., serves);
-        for waiting in waited.collect::<Vec<_>>() {
-            self.request_substream(node, event.connection_id, waiting.opening);
-        }
-    }
-
-    /// Assigns requests whose wait has expired to a circuit, if one exists.
-    fn take_circuits(&mut self, cx: &mut Context<'_>) {
-        let Self { waiting, peers, .. } = self;
-        let mut taken = Vec::new();
-        let expired = |it: &mut PendingOpen| {
-            let over = it.direct_wait.as_mut();
-            if over.is_none_or(|patience| patience.poll_unpin(cx).is_pending()) {
-                return false;
-            }
-            it.direct_wait = None;
-            let circuit = peers.get(&it.peer).and_then(Connections::active);
-            taken.extend(circuit);
-            circuit.is_some()
-        };
-        let expired: Vec<PendingOpen> = waiting.extract_if(.., expired).collect();
-        for (PendingOpen { peer, opening, .. }, id) in expired.into_iter().zip(taken) {
-            self.request_substream(peer, id, opening);
-        }
     }
 
     fn on_closed(&mut self, event: ConnectionClosed<'_>) {
@@ -325,8 +246,7 @@ impl NetworkBehaviour for Behaviour {
         }
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ToSwarm<Infallible, THandlerInEvent<Self>>> {
-        self.take_circuits(cx);
+    fn poll(&mut self, _: &mut Context<'_>) -> Poll<ToSwarm<Infallible, THandlerInEvent<Self>>> {
         if let Some(opts) = self.dials.poll(|_| true) {
             return Poll::Ready(ToSwarm::Dial { opts });
         }

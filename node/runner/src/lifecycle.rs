@@ -16,7 +16,7 @@ use opus_ipc::{
     message::Role,
     serve::{About, Peer, Server},
 };
-use opus_runtime::{components::Backoff, hosting::Held};
+use opus_runtime::{components::RestartDelays, hosting::Held};
 use tokio::{
     process::{Child, Command},
     sync::watch,
@@ -100,7 +100,7 @@ impl Lifecycle {
     async fn keep_running(&self, mut grants: watch::Receiver<Option<Grant>>) {
         let Tenant { runner, app, .. } = &*self.tenant;
         let mut workspace: Option<Workspace> = None;
-        let mut backoff = Backoff::default();
+        let mut backoff = RestartDelays::default();
         loop {
             let Some(grant) = grants.borrow_and_update().clone() else {
                 break;
@@ -121,7 +121,7 @@ impl Lifecycle {
             standby::free_place(&self.tenant);
             let Err(failed) = outcome else {
                 if grant.held().is_some() {
-                    backoff = Backoff::default();
+                    backoff = RestartDelays::default();
                 }
                 continue;
             };

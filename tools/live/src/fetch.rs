@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use opus_core::Backoff;
 use reqwest::{Response, StatusCode, header::HeaderMap};
 use tokio::{
     task::spawn_blocking,
@@ -182,7 +183,7 @@ fn body_timeout(request: &Request, received: usize) -> Duration {
     if request.is_source {
         2 * initial + TIME_PER_BYTE.mul_f64(received as f64)
     } else {
-        initial * (1 << request.timeouts.min(3))
+        Backoff::new(initial, 8 * initial).nth(request.timeouts)
     }
 }
 

@@ -9,6 +9,7 @@ use std::{
 };
 
 use opus_core::{Contact, NodeId, Rng, Seed, Time, testing::test_seed};
+use opus_net::{AccessLine, LineShape};
 use rand::{RngExt, seq::IteratorRandom};
 
 use crate::{
@@ -53,7 +54,7 @@ pub(super) struct Member {
     is_uploading: bool,
     /// Partners for which pieces may wait, in the order of their turns.
     waiting: VecDeque<NodeId>,
-    down_free_at: Time,
+    downlink: AccessLine,
     timer: Option<Time>,
     /// All earlier pieces have arrived or expired.
     next: u64,
@@ -115,7 +116,7 @@ impl Net {
             delay: Duration::from_millis(rng.random_range(5..25)),
             is_uploading: false,
             waiting: VecDeque::new(),
-            down_free_at: now,
+            downlink: AccessLine::new(LineShape::default().unbounded(), Seed::new(0)),
             timer: None,
             next: 0,
         };
@@ -190,8 +191,9 @@ impl Net {
                 crowd.on_message(now, id(from), false, message);
             }
             Event::PieceAtDownlink { from, number } => {
-                let arrival = member.down_free_at.max(now) + Duration::from_secs(1) / member.down;
-                member.down_free_at = arrival;
+                let bytes_per_s = u64::from(member.down) * PIECE_BYTES as u64;
+                member.downlink.shape.bytes_per_s = Some(bytes_per_s);
+                let arrival = member.downlink.send(now, PIECE_BYTES).unwrap();
                 self.schedule(arrival, at, Event::Piece { from, number });
             }
             Event::Piece { from, number } => self.on_piece(at, id(from), number),

@@ -68,10 +68,31 @@ async fn introduce(from: &Running<Plain>, to: &Running<Plain>) {
     from.with(learn).await;
 }
 
+/// Waits for a connection, and opens a substream on it.
+async fn open_once_connected(from: &Running<Plain>, to: NodeId) -> Option<Stream> {
+    for _ in 0..50 {
+        let opened = from.with(move |swarm| {
+            let streams = &mut swarm.behaviour_mut().streams;
+            let (best, _) = streams.connections(to).next()?;
+            Some(streams.open_on(to, best))
+        });
+        if let Some(opened) = opened.await {
+            return opened.await.ok();
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    None
+}
+
 async fn open(from: &Running<Plain>, to: NodeId) -> Option<Stream> {
-    let opened = from.with(move |swarm| swarm.behaviour_mut().streams.open(to));
-    let opened = tokio::time::timeout(Duration::from_secs(5), opened.await);
-    opened.await.ok()?.ok()
+    let dial = move |swarm: &mut libp2p::Swarm<Plain>| {
+        let streams = &mut swarm.behaviour_mut().streams;
+        if !streams.reaches(to) {
+            streams.dial(to);
+        }
+    };
+    from.with(dial).await;
+    open_once_connected(from, to).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -111,12 +132,8 @@ async fn open_fails_without_address_or_protocol() {
 #[tokio::test(start_paused = true)]
 async fn open_uses_a_connection_from_the_peer() {
     let (a, b, _opened) = pair("/test/1").await;
-    let (id, address) = (b.id, a.address.clone());
-    let opened = a.with(move |swarm| swarm.behaviour_mut().streams.open(id));
-    let opened = opened.await;
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    b.dial(address).await;
-    assert!(opened.await.is_ok());
+    b.dial(a.address.clone()).await;
+    assert!(open_once_connected(&a, b.id).await.is_some());
 }
 
 #[tokio::test(start_paused = true)]
@@ -124,12 +141,12 @@ async fn open_dials_during_a_dial_back() {
     let (a, b, _opened) = pair("/test/1").await;
     introduce(&a, &b).await;
     let (id, dial_back) = (b.id, super::dials::dial_back(b.id, b.address.clone()));
-    let opened = a.with(move |swarm| {
+    let dial = move |swarm: &mut libp2p::Swarm<Plain>| {
         swarm.dial(dial_back).unwrap();
-        swarm.behaviour_mut().streams.open(id)
-    });
-    let opened = tokio::time::timeout(IDLE, opened.await).await;
-    assert!(opened.unwrap().is_ok());
+        swarm.behaviour_mut().streams.dial(id);
+    };
+    a.with(dial).await;
+    assert!(open_once_connected(&a, id).await.is_some());
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,14 +3,18 @@
 use std::{fmt, time::Duration};
 
 use instant_acme::Error;
+use opus_core::Backoff;
 
 /// It allows five failed validations, and then one every 12 minutes.
+const REFUSAL_PAUSE: Backoff = Backoff::new(PAUSE_MIN, PAUSE_STEADY).with_factor(4);
 const PAUSE_MIN: Duration = Duration::from_secs(15);
 const PAUSE_STEADY: Duration = Duration::from_secs(900);
 /// It blocks a name after 1,152 failures in a row, and forgives one a day.
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// It issues five certificates for one name, and then one every 34 hours.
-const DUPLICATE_PAUSE_MAX: Duration = Duration::from_secs(34 * 3_600);
+const DUPLICATE_PAUSE: Backoff = Backoff::new(PAUSE_MIN, Duration::from_hours(34)).with_factor(16);
+/// A request that it has not judged counts against none of these limits.
+const OUTAGE_PAUSE: Backoff = Backoff::new(Duration::from_secs(1), PAUSE_STEADY);
 
 /// Why an order has brought no usable certificate.
 #[derive(Debug)]
@@ -26,11 +30,11 @@ impl OrderFailure {
     /// The pause that follows, if the last one was `previous`.
     pub(super) fn pause_after(&self, previous: Duration) -> Duration {
         // An owner who corrects DNS waits an eighth of the time for which it was wrong.
-        let after_refusal = (previous * 4)
-            .clamp(PAUSE_MIN, PAUSE_STEADY)
+        let after_refusal = REFUSAL_PAUSE
+            .after(previous)
             .max(previous * 9 / 8)
             .min(PAUSE_MAX);
-        let after_outage = (previous * 2).clamp(Duration::from_secs(1), PAUSE_STEADY);
+        let after_outage = OUTAGE_PAUSE.after(previous);
 
         match self {
             Self::Request(Error::Api(problem)) => match problem
@@ -47,7 +51,7 @@ impl OrderFailure {
                 after_refusal
             }
             Self::Request(_) => after_outage,
-            Self::Unusable(_) => (previous * 16).clamp(PAUSE_MIN, DUPLICATE_PAUSE_MAX),
+            Self::Unusable(_) => DUPLICATE_PAUSE.after(previous),
         }
     }
 }

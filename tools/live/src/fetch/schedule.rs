@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use opus_core::Rng;
+use opus_core::{Backoff, Rng};
 use rand::seq::SliceRandom;
 use tokio::time::Instant;
 
@@ -25,8 +25,7 @@ const ROUNDS_MAX: usize = 4;
 /// Even if all of them hang, a round reaches the source before the playlist marks a gap.
 const RELAYS_PER_ROUND: usize = 3;
 
-const RETRY_MIN: Duration = Duration::from_millis(500);
-const RETRY_MAX: Duration = Duration::from_secs(8);
+const RETRY: Backoff = Backoff::from_millis(500, 8_000);
 
 /// Interval of requests for the newest descriptions. It adds to the viewers' delay.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -377,7 +376,7 @@ impl Repair {
         let pause = if *key == TargetKey::Newest {
             POLL_INTERVAL
         } else {
-            RETRY_MAX.min(RETRY_MIN * (1 << self.failures.min(8)))
+            RETRY.nth(self.failures)
         };
         self.not_before = now + pause;
         self.failures = self.failures.saturating_add(1);

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use opus_core::Backoff;
 use tokio::time::Instant;
 
 use crate::{segment::Digest, serve::admission::block_of};
@@ -41,7 +42,7 @@ const LIST_DEBT_MAX: f64 = 64_000.0;
 
 /// Time for a relay to pass a segment on. If requests still arrive, it may be unreachable, and the
 /// segment goes out again. The time doubles with each copy.
-const HANDOVER_TIME: Duration = Duration::from_secs(3);
+const HANDOVER_TIME: Backoff = Backoff::from_secs(3, 48);
 
 /// After an old segment, further ones go only to the same relay for this time. After an outage all
 /// relays ask, and their downloads together would crowd the stream out of the line.
@@ -154,9 +155,8 @@ impl Ration {
             let is_other = handout.demand.relay != demand.relay;
             !demand.is_awaited && is_other && now - handout.at < TURN_TIME
         });
-        let is_recent = |handout: &Handout| {
-            now - handout.at < HANDOVER_TIME * (1 << (handout.copies - 1).min(4))
-        };
+        let is_recent =
+            |handout: &Handout| now - handout.at < HANDOVER_TIME.nth(handout.copies - 1);
         // A refusal would lose the segment, which the nodes have dropped.
         let is_free = demand.is_only_copy && !demand.is_live && grant.is_none();
 
@@ -270,12 +270,12 @@ mod tests {
         };
         assert_eq!(ration.segment(now, demand(7, true, 2)), Err(referral));
         assert_eq!(
-            ration.segment(now + HANDOVER_TIME, demand(7, true, 2)),
+            ration.segment(now + HANDOVER_TIME.min, demand(7, true, 2)),
             Ok(())
         );
         assert!(
             ration
-                .segment(now + 2 * HANDOVER_TIME, demand(7, true, 3))
+                .segment(now + 2 * HANDOVER_TIME.min, demand(7, true, 3))
                 .is_err()
         );
     }
@@ -315,7 +315,7 @@ mod tests {
             ..demand(number, false, 1)
         };
         assert!((0..150).all(|number| ration.segment(now, only(number)).is_ok()));
-        assert!(ration.segment(now + HANDOVER_TIME, only(0)).is_err());
+        assert!(ration.segment(now + HANDOVER_TIME.min, only(0)).is_err());
         assert!(ration.list(now, 1_000));
     }
 
