@@ -4,8 +4,6 @@
 
 #[path = "../tests/lines/bottleneck.rs"]
 mod bottleneck;
-#[path = "../tests/lines/cubic.rs"]
-mod cubic;
 
 use std::time::Duration;
 

@@ -64,12 +64,21 @@ pub struct LossGauge {
 }
 
 impl LossGauge {
+    /// A gauge that ignores the packets so far.
+    pub fn after(totals: PacketTotals) -> Self {
+        Self {
+            totals,
+            ..Self::default()
+        }
+    }
+
+    /// The total of lost packets may fall, if a repair turns out to be needless.
     pub fn update(&mut self, now: Time, totals: PacketTotals) {
         let faded = libm::exp(-now.since(self.updated_at).div_duration_f64(MEMORY));
         let kept = faded.max(REMEMBERED_MIN / self.sent.max(REMEMBERED_MIN));
 
         self.sent = kept * self.sent + totals.sent.saturating_sub(self.totals.sent) as f64;
-        self.lost = kept * self.lost + totals.lost.saturating_sub(self.totals.lost) as f64;
+        self.lost = (kept * self.lost + (totals.lost as f64 - self.totals.lost as f64)).max(0.0);
         self.totals = totals;
         self.updated_at = now;
         self.was_lossy |= self.exceeds(TCP_LOSS);
@@ -120,6 +129,17 @@ mod tests {
         }
 
         assert!((0.18..0.2).contains(&gauge.share().unwrap()));
+    }
+
+    #[test]
+    fn needless_repairs_and_those_of_the_handshake_are_no_loss() {
+        let mut gauge = LossGauge::after(PacketTotals { sent: 3, lost: 4 });
+
+        gauge.update(Time::ZERO, PacketTotals { sent: 43, lost: 14 });
+        assert_eq!(gauge.share(), Some(0.25));
+
+        gauge.update(Time::ZERO, PacketTotals { sent: 53, lost: 4 });
+        assert_eq!(gauge.share(), Some(0.0));
     }
 
     #[test]

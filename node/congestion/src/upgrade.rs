@@ -5,13 +5,12 @@
 
 use std::time::Duration;
 
-use opus_core::Time;
+use opus_core::{Backoff, Time};
 
 const LOCAL_RTT_MAX: Duration = Duration::from_millis(5);
 
-/// Intervals between dials, which double. The first exceeds the timeout of a handshake.
-const INTERVAL_MIN: Duration = Duration::from_secs(8);
-const INTERVAL_MAX: Duration = Duration::from_secs(512);
+/// Intervals between dials. The first exceeds the timeout of a handshake.
+const INTERVAL: Backoff = Backoff::from_secs(8, 512);
 
 /// Whether a path with this round trip leaves the local network, whatever its addresses.
 pub fn is_distant(rtt: Duration) -> bool {
@@ -32,7 +31,7 @@ impl QuicUpgrade {
     }
 
     pub fn on_dialled(&mut self, now: Time) {
-        self.interval = (2 * self.interval).clamp(INTERVAL_MIN, INTERVAL_MAX);
+        self.interval = INTERVAL.after(self.interval);
         self.due_at = now + self.interval;
     }
 }

@@ -25,6 +25,7 @@ pub mod record;
 pub mod repoll;
 mod security;
 pub mod shared_port;
+pub mod tcp_paths;
 mod tls;
 pub mod transport;
 pub mod twins;

@@ -30,7 +30,8 @@ use std::{
     },
 };
 
-use libp2p::Multiaddr;
+use libp2p::{Multiaddr, PeerId};
+use opus_congestion::PathQuality;
 use opus_core::{NodeId, Time};
 use opus_site::lending::NARROW_BYTES_PER_S;
 use opus_swarm::meter::{Direction, Meter, Route, Transport, Zone};
@@ -50,7 +51,7 @@ pub use self::{
     transport::metered,
 };
 use crate::{
-    net::{addr::ip_of, quic::QuicPaths},
+    net::{addr::ip_of, quic::QuicPaths, tcp_paths::TcpPaths},
     task::lock,
 };
 
@@ -63,6 +64,7 @@ struct TrafficState {
     meter: Meter,
     zones: Zones,
     quic_paths: QuicPaths,
+    tcp_paths: TcpPaths,
     /// The bytes that peers beyond the line have acknowledged over QUIC.
     quic_remote_bytes: AtomicU64,
     /// Bounded by the connections of one second, after which the loop takes it.
@@ -84,6 +86,17 @@ impl Traffic {
     /// The measurements of the QUIC connections.
     pub fn quic_paths(&self) -> &QuicPaths {
         &self.0.quic_paths
+    }
+
+    /// The measurements of the TCP connections.
+    pub fn tcp_paths(&self) -> &TcpPaths {
+        &self.0.tcp_paths
+    }
+
+    /// The measurements of the direct path to `peer`, by either transport.
+    pub fn path_towards(&self, now: Time, peer: PeerId) -> Option<PathQuality> {
+        let quic = self.quic_paths().towards(peer);
+        quic.or_else(|| self.tcp_paths().towards(now, peer))
     }
 
     /// Samples the QUIC connections, and returns all bytes that have crossed the line so far.

@@ -36,6 +36,8 @@ pub struct LabConfig {
     /// Puts nodes behind routers, and gives all nodes a daemon's default settings. They bootstrap
     /// at node 0, and ignore `bootstraps` and `kademlia`.
     pub town: Option<Town>,
+    /// Whether the town's nodes use QUIC, whose packets pass each node's line, instead of TCP.
+    pub has_quic: bool,
 }
 
 /// A closed network, in which all nodes have the same ticket and also dial its inviter.
@@ -86,6 +88,7 @@ impl LabConfig {
             closed: None,
             data_dir: None,
             town: None,
+            has_quic: false,
         }
     }
 
@@ -106,6 +109,14 @@ impl LabConfig {
             connections_max: RelayQuota::DEFAULT_CONNECTIONS,
             town: Some(town),
             ..Self::wide_area(town.nodes(), seed)?
+        })
+    }
+
+    /// The packet lab: a town with the daemon's QUIC. [`crate::Wires`] shapes its lines.
+    pub fn packets(town: Town, seed: Seed) -> Result<Self, LabError> {
+        Ok(Self {
+            has_quic: true,
+            ..Self::town(town, seed)?
         })
     }
 }

@@ -6,7 +6,7 @@
 //! takes seconds.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::VecDeque,
     io,
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -24,12 +24,12 @@ use libp2p::{
     },
     multiaddr::Protocol,
 };
-use opus_core::Time;
+use opus_core::{Seed, Time};
 use opus_net::{Fate, Network};
 use opus_transport::task::lock;
 use tokio::time::{Instant, Sleep};
 
-use crate::{Town, datagrams::Inlet, town::routers::Routers};
+use crate::{Town, packets::HostState, town::routers::Routers};
 
 /// Maximum bytes in flight per stream and direction. Beyond it, the writer blocks.
 const FLIGHT_BYTES_MAX: usize = 1 << 20;
@@ -46,10 +46,11 @@ pub struct Wires {
     start: Instant,
     port_base: u64,
     carried: Arc<Mutex<OnLinks>>,
-    /// The datagram queue of each node.
-    inlets: Arc<Mutex<BTreeMap<usize, Inlet>>>,
+    hosts: Arc<Mutex<Vec<HostState>>>,
     node_traffic: Arc<Mutex<Vec<NodeTraffic>>>,
     town: Option<Town>,
+    /// Whether the nodes of the town listen for QUIC instead of TCP.
+    has_quic: bool,
     routers: Arc<Mutex<Routers>>,
 }
 
@@ -75,24 +76,27 @@ pub struct OnLinks {
 
 impl Wires {
     /// `port_base`: the memory address of node i is `port_base + i`.
-    pub fn new(network: Network, port_base: u64) -> Self {
+    pub fn new(network: Network, port_base: u64, seed: Seed) -> Self {
+        let hosts = (0..network.len()).map(|node| HostState::new(seed.derive("host", node as u64)));
         let node_traffic = vec![NodeTraffic::default(); network.len()];
         Self {
             network: Arc::new(Mutex::new(network)),
             start: Instant::now(),
             port_base,
             carried: Arc::default(),
-            inlets: Arc::default(),
+            hosts: Arc::new(Mutex::new(hosts.collect())),
             node_traffic: Arc::new(Mutex::new(node_traffic)),
             town: None,
+            has_quic: false,
             routers: Arc::default(),
         }
     }
 
-    pub(crate) fn of_town(network: Network, town: Town) -> Self {
+    pub(crate) fn of_town(network: Network, town: Town, has_quic: bool, seed: Seed) -> Self {
         Self {
             town: Some(town),
-            ..Self::new(network, 0)
+            has_quic,
+            ..Self::new(network, 0, seed)
         }
     }
 
@@ -118,10 +122,11 @@ impl Wires {
 
     /// The address on which a node listens.
     pub fn address(&self, node: usize) -> Multiaddr {
-        if let Some(town) = self.town {
-            return town.listen_address(node);
+        match self.town {
+            Some(town) if self.has_quic => town.quic_address(node),
+            Some(town) => town.listen_address(node),
+            None => Protocol::Memory(self.port_base + node as u64).into(),
         }
-        Multiaddr::empty().with(Protocol::Memory(self.port_base + node as u64))
     }
 
     pub(crate) fn count_write(&self, from: usize, to: usize, bytes: usize) {
@@ -152,8 +157,13 @@ impl Wires {
         self.carried.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn inlets(&self) -> MutexGuard<'_, BTreeMap<usize, Inlet>> {
-        self.inlets.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn hosts(&self) -> MutexGuard<'_, Vec<HostState>> {
+        lock(&self.hosts)
+    }
+
+    /// The zero of the lab's clock.
+    pub(crate) const fn started(&self) -> Instant {
+        self.start
     }
 
     pub(crate) fn node_at(&self, address: &Multiaddr) -> Option<usize> {

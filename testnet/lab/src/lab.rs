@@ -18,6 +18,7 @@ use opus_member::{Admission, Ticket};
 use opus_net::Network;
 use opus_runtime::{Core, Handle, Parts, Runtime, admission::Gatekeeper, tunnel};
 use opus_site::DirectoryCommand;
+use opus_swarm::meter::{Direction, Meter, RateLimit};
 use opus_transport::{
     net::{Guard, NetOptions, addr::Policy, limits::AddressLimits, transport},
     task::PanicWatch,
@@ -31,7 +32,7 @@ use tracing::Instrument;
 
 use crate::{
     Door, EmulatedTransport, LabConfig, LabError, Wires,
-    datagrams::EmulatedLine,
+    packets::{LabHost, LabSocket},
     town::defaults::{self, NetParts},
 };
 
@@ -74,6 +75,7 @@ struct Slot {
 #[derive(Debug)]
 struct Running {
     handle: Handle,
+    meter: Meter,
     task: JoinHandle<()>,
     /// Accepts the clients of local replicas, and verifies remote ones.
     tunnels: JoinHandle<((), ())>,
@@ -103,8 +105,11 @@ impl Lab {
             .map(|node| Slot::new(node, config.seed))
             .collect::<Result<_, _>>()?;
         let (wires, starting) = match config.town {
-            Some(town) => (Wires::of_town(network, town), town.servers),
-            None => (Wires::new(network, base), count),
+            Some(town) => (
+                Wires::of_town(network, town, config.has_quic, config.seed),
+                town.servers,
+            ),
+            None => (Wires::new(network, base, config.seed), count),
         };
         let mut lab = Self {
             started: Instant::now(),
@@ -131,10 +136,11 @@ impl Lab {
         let seed = self.config.seed.derive("node", node as u64);
         let mut machines = self.config.machines.clone();
         machines.probe.epoch = self.started.elapsed();
+        let meter = net.guard.traffic().meter().clone();
         let parts = Parts {
             keypair: slot.keypair.clone(),
             transport: net.transport,
-            line: Some(Box::new(EmulatedLine::new(node, self.wires.clone()))),
+            line: Some(Box::new(LabSocket::for_datagrams(&self.wires, node))),
             relay_client: net.relay_client,
             guard: net.guard,
             gatekeeper,
@@ -172,6 +178,7 @@ impl Lab {
         *slot.door.server() = Some(Server::new(Arc::new(service), about));
         slot.running = Some(Running {
             handle,
+            meter,
             task,
             tunnels,
         });
@@ -189,7 +196,12 @@ impl Lab {
                 connections_max: self.config.connections_max,
                 ..NetOptions::isolated()
             };
-            return defaults::net_parts(town, node, &self.wires, keypair, base);
+            let host = self.config.has_quic.then(|| LabHost {
+                wires: self.wires.clone(),
+                node,
+                seed: self.config.seed.derive("quic", node as u64),
+            });
+            return defaults::net_parts(town, node, &self.wires, keypair, base, host);
         }
 
         let emulated = EmulatedTransport::new(MemoryTransport::default(), node, self.wires.clone());
@@ -301,6 +313,16 @@ impl Lab {
             .running
             .as_ref()
             .map(|running| &running.handle)
+    }
+
+    /// Sets `limits.up` at a running node of a town, until it restarts.
+    pub fn limit_upload(&self, node: usize, kbit_per_s: u64) {
+        let limit = RateLimit {
+            bytes_per_s: 125 * kbit_per_s,
+            is_default: false,
+        };
+        let running = self.nodes[node].running.as_ref().expect("the node runs");
+        running.meter.set_rate(Direction::Up, Some(limit));
     }
 
     /// Returns the node's IPC endpoint, which does not borrow the lab.

@@ -5,6 +5,9 @@
 //! datagrams. Tests and the demo use tokio's paused clock, so the machine's speed causes no
 //! timeout. In a [`Town`], most nodes are behind routers, and depend on real circuit relays.
 //!
+//! The *packet lab* ([`LabConfig::packets`]) is a town with QUIC in place of streams. Its packets
+//! pass lines with a rate, a queue, loss and cross traffic, and wait for busy processors.
+//!
 //! Limitations: all nodes share one process, so a node cannot exhaust a machine of its own. Loss on
 //! streams appears only as delay. Code that uses the system clock or other threads does not follow
 //! virtual time.
@@ -12,11 +15,11 @@
 mod bytes;
 pub mod chain;
 mod config;
-mod datagrams;
 mod emulated;
 mod lab;
 mod live;
 mod mesh;
+mod packets;
 mod programs;
 mod town;
 mod tree;

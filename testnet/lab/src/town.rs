@@ -3,7 +3,7 @@
 //! Its nodes have emulated IPv4 addresses, each in a /24 of its own, so the daemon's reachability
 //! tests, reservations and hole punches run unchanged. The addresses exist only in memory.
 //!
-//! Limitations: there is one node in each home, and neither QUIC nor IPv6.
+//! Limitations: there is one node in each home, no IPv6, and either TCP or QUIC.
 
 use std::{
     fmt,
@@ -20,7 +20,7 @@ pub(crate) mod routers;
 mod socket;
 mod transport;
 
-/// The TCP port on which every node listens.
+/// The port on which every node listens.
 const LISTEN_PORT: u16 = 4801;
 /// The public address of node 0. `AutoNAT` ignores the ranges for documentation and benchmarks.
 const FIRST_IP: Ipv4Addr = Ipv4Addr::new(11, 0, 0, 1);
@@ -77,11 +77,12 @@ impl Town {
     }
 
     pub(crate) fn listen_address(self, node: usize) -> Multiaddr {
-        let ip = match self.router(node) {
-            Some(_) => PRIVATE_IP.into(),
-            None => public_ip(node),
-        };
-        tcp_address(SocketAddr::new(ip, LISTEN_PORT))
+        tcp_address(SocketAddr::new(self.own_ip(node), LISTEN_PORT))
+    }
+
+    pub(crate) fn quic_address(self, node: usize) -> Multiaddr {
+        let udp = Multiaddr::from(self.own_ip(node)).with(Protocol::Udp(LISTEN_PORT));
+        udp.with(Protocol::QuicV1)
     }
 
     /// The node with this public address.
@@ -91,6 +92,13 @@ impl Town {
         };
         let node = (v4.to_bits().checked_sub(FIRST_IP.to_bits())? >> 8) as usize;
         (node < self.nodes() && public_ip(node) == ip).then_some(node)
+    }
+
+    fn own_ip(self, node: usize) -> IpAddr {
+        match self.router(node) {
+            Some(_) => PRIVATE_IP.into(),
+            None => public_ip(node),
+        }
     }
 }
 

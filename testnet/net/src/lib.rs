@@ -11,8 +11,9 @@
 //! calls give the same results. Each ordered pair has its own sub-seed, so traffic on one link does
 //! not affect another.
 //!
-//! Limits: links do not share bottlenecks such as an access line. The delay of a pair is constant
-//! apart from jitter. A loss on a stream costs one timeout regardless of the window.
+//! Limits: the links of a [`Network`] share no bottleneck; a caller puts an [`AccessLine`] in front
+//! of them. The delay of a pair is constant apart from jitter. A loss on a stream costs one timeout
+//! regardless of the window.
 //!
 //! Source: Opus 5; Zegura, Calvert, Bhattacharjee 1996, "How to model an internetwork".
 
@@ -20,27 +21,35 @@
 
 pub mod alt;
 pub mod conditions;
+mod cubic;
 pub mod dissemination;
 mod draws;
 pub mod fault;
 pub mod flows;
+mod line;
 pub mod link;
 pub mod network;
+mod processor;
 pub mod regions;
 pub mod risk;
 pub mod shape;
 pub mod topology;
 pub mod transit_stub;
 pub mod underlay;
+mod upload;
 
 pub use crate::{
     conditions::{BadConditions, Conditions, Loss},
+    cubic::Cubic,
     fault::{CutId, FaultError},
+    line::{AccessLine, LineShape},
     link::Fate,
     network::{Network, NetworkCounts},
+    processor::Processor,
     regions::{BadRegions, Point, Regions},
     risk::{Risk, RiskError},
     shape::{Shape, ShapeError, ShapeId},
     topology::{BadMembers, Topology},
     transit_stub::{Parameters, TooManyRouters, TransitStub},
+    upload::TcpUpload,
 };

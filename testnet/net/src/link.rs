@@ -70,8 +70,7 @@ impl LinkState {
         delay: Duration,
         conditions: &Conditions,
     ) -> Fate {
-        let waiting = self.backlog_bytes(now, conditions);
-        if waiting > 0 && waiting.saturating_add(bytes as u64) > conditions.queue_bytes {
+        if !self.has_room(now, bytes, conditions) {
             return Fate::Lost;
         }
         let mut draws = self.next_draws();
@@ -107,6 +106,16 @@ impl LinkState {
         self.arrived_at
     }
 
+    pub(crate) fn has_room(&self, now: Time, bytes: usize, conditions: &Conditions) -> bool {
+        let waiting = self.backlog_bytes(now, conditions);
+        waiting == 0 || waiting.saturating_add(bytes as u64) <= conditions.queue_bytes
+    }
+
+    /// The end of the last transmission.
+    pub(crate) const fn free_at(&self) -> Time {
+        Time(self.free_at_ns.div_ceil(1_000))
+    }
+
     pub(crate) fn backlog_bytes(&self, now: Time, conditions: &Conditions) -> u64 {
         let Some(bytes_per_s) = conditions.bytes_per_s else {
             return 0;
@@ -135,7 +144,7 @@ impl LinkState {
         let takes_ns = (bytes as u128 * 1_000_000_000).div_ceil(u128::from(bytes_per_s));
         let takes_ns = u64::try_from(takes_ns).unwrap_or(u64::MAX);
         self.free_at_ns = self.free_at_ns.max(nanos(now)).saturating_add(takes_ns);
-        Time(self.free_at_ns.div_ceil(1_000))
+        self.free_at()
     }
 
     fn loses(&mut self, draws: &mut Draws, loss: Loss) -> bool {

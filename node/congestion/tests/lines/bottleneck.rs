@@ -1,15 +1,14 @@
-//! A model of one line with a drop-tail queue, packet by packet, for tests and the benchmark.
+//! Transfers that share one line, packet by packet, for tests and the benchmark.
 //!
 //! Senders pace as quinn does, and always have data. A packet's loss is noticed when its
 //! acknowledgement would have arrived.
 
 use std::{collections::VecDeque, time::Duration};
 
-use opus_core::{Rng, Seed, Time};
-use rand::{RngExt, seq::SliceRandom};
-
-use crate::cubic::Cubic;
 use opus_congestion::{Ack, Controller};
+use opus_core::{Rng, Seed, Time};
+use opus_net::{AccessLine, Cubic, LineShape};
+use rand::{RngExt, seq::SliceRandom};
 
 const PACKET_BYTES: u32 = 1_400;
 
@@ -37,8 +36,7 @@ pub(crate) struct Transfers {
     pub(crate) line: Bottleneck,
     senders: Vec<Sender>,
     now: Time,
-    /// When the line will have sent its queue.
-    idle_at: Time,
+    queue: AccessLine,
     next_batch_at: Time,
     rng: Rng,
 }
@@ -86,6 +84,20 @@ struct PacketCounts {
     cubic: u32,
 }
 
+impl Bottleneck {
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "rates are small and positive"
+    )]
+    fn shape(self) -> LineShape {
+        LineShape {
+            queue_max: self.queue_max,
+            ..LineShape::kbit_per_s((1e3 * self.mbit_per_s) as u64).losing(self.loss)
+        }
+    }
+}
+
 impl Transfers {
     /// An idle line. The seed draws the time of day, the order of packets and their loss.
     pub(crate) fn new(line: Bottleneck, seed: u64) -> Self {
@@ -94,7 +106,7 @@ impl Transfers {
             line,
             senders: Vec::new(),
             now: Time::from_millis(rng.random_range(0..60_000)),
-            idle_at: Time::ZERO,
+            queue: AccessLine::new(LineShape::default(), Seed::new(seed)),
             next_batch_at: Time::ZERO,
             rng,
         }
@@ -123,6 +135,7 @@ impl Transfers {
 
     /// Lets `seconds` pass.
     pub(crate) fn run(&mut self, seconds: u32) -> Usage {
+        self.queue.shape = self.line.shape();
         let ticks = seconds * 1_000;
         let mut counts = PacketCounts::default();
         let mut queues = Duration::ZERO;
@@ -130,7 +143,7 @@ impl Transfers {
 
         for _ in 0..ticks {
             self.now = self.now + TICK;
-            queues += self.idle_at.since(self.now);
+            queues += self.queue.queue(self.now);
 
             if self.now >= self.next_batch_at {
                 self.deliver_acks();
@@ -165,16 +178,13 @@ impl Transfers {
     }
 
     fn send(&mut self, index: usize, counts: &mut PacketCounts) {
-        let is_dropped = self.idle_at.since(self.now) > self.line.queue_max;
-        if !is_dropped {
-            self.idle_at = self.idle_at.max(self.now) + self.packet_time();
-        }
+        let is_dropped = !self.queue.has_room(self.now, PACKET_BYTES as usize);
+        let is_lost = self.queue.send(self.now, PACKET_BYTES as usize).is_none();
 
-        let is_lost = is_dropped || self.rng.random_bool(self.line.loss);
         let sender = &mut self.senders[index];
         sender.in_flight.push_back(Packet {
             sent_at: self.now,
-            known_at: self.idle_at + self.line.rtt,
+            known_at: self.now + self.queue.queue(self.now) + self.line.rtt,
             is_lost,
         });
 

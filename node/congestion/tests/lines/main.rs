@@ -3,7 +3,6 @@
 //! The benchmark `lines` covers a wider range, including the known misses.
 
 mod bottleneck;
-mod cubic;
 
 use std::time::Duration;
 

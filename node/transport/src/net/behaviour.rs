@@ -345,9 +345,10 @@ impl Behaviour {
             roster: roster.into(),
             tunnels: streams::Behaviour::new(TUNNEL_PROTOCOL, local)
                 .with_substreams(SESSION_SUBSTREAMS),
-            direct: streams::Behaviour::new(DIRECT_PROTOCOL, local),
+            direct: streams::Behaviour::new(DIRECT_PROTOCOL, local).passive(),
             gateways: streams::Behaviour::new(GATEWAY_PROTOCOL, local)
-                .with_substreams(GATEWAY_SUBSTREAMS),
+                .with_substreams(GATEWAY_SUBSTREAMS)
+                .passive(),
             survey: streams::Behaviour::new(SURVEY_PROTOCOL, local)
                 .with_substreams(SURVEY_SUBSTREAMS)
                 .passive(),

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use libp2p::{Multiaddr, PeerId};
-use opus_core::Time;
+use opus_core::{Backoff, Time};
 
 use super::{
     addr::{Policy, is_relayed, relay_of, without_peer},
@@ -265,9 +265,9 @@ impl AddressBook {
             } else {
                 BACKOFF_CONFIGURED_MAX
             };
-            let wait = BACKOFF_MIN.saturating_mul(1 << entry.failures.min(6));
+            let wait = Backoff::new(BACKOFF_MIN, backoff_max).nth(entry.failures);
             entry.failures = entry.failures.saturating_add(1);
-            entry.retry_at = now + wait.min(backoff_max);
+            entry.retry_at = now + wait;
         }
     }
 

@@ -30,7 +30,7 @@ use libp2p::{
         NotifyHandler, THandler, THandlerInEvent, THandlerOutEvent, ToSwarm, dial_opts::DialOpts,
     },
 };
-use opus_core::{Rng, Time};
+use opus_core::{Backoff, Rng, Time};
 use opus_swarm::{Clock, Dials};
 use rand::seq::IteratorRandom;
 
@@ -64,9 +64,8 @@ impl Default for MeshConfig {
 
 /// Maximum dials started per mesh check.
 const DIALS_PER_CHECK: usize = 3;
-/// Maximum backoff for a bootstrap address without a peer id, the same as for other configured
-/// peers.
-const ANONYMOUS_BACKOFF_MAX: Duration = Duration::from_secs(8);
+/// Backoff for a bootstrap address without a peer id, the same as for other configured peers.
+const ANONYMOUS_BACKOFF: Backoff = Backoff::from_secs(1, 8);
 /// A server that tests whether this node is reachable dials it within this time.
 const DIAL_BACK_MAX: Duration = Duration::from_secs(40);
 
@@ -297,7 +296,7 @@ impl Behaviour {
                 entry.failures = 0;
                 // Back off in case the peer keeps closing the connection. The mesh also dials it
                 // through the address book.
-                entry.retry_at = now + ANONYMOUS_BACKOFF_MAX;
+                entry.retry_at = now + ANONYMOUS_BACKOFF.max;
                 entry.peer = Some(peer);
                 self.book.add_configured(now, peer, entry.address.clone());
                 wanted = true;
@@ -347,7 +346,7 @@ impl Behaviour {
             .filter(|e| e.dialling == Some(connection))
         {
             entry.dialling = None;
-            let wait = Duration::from_secs(1 << entry.failures.min(6)).min(ANONYMOUS_BACKOFF_MAX);
+            let wait = ANONYMOUS_BACKOFF.nth(entry.failures);
             entry.failures = entry.failures.saturating_add(1);
             entry.retry_at = now + wait;
         }

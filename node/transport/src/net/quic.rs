@@ -8,6 +8,7 @@
 mod address;
 mod congestion;
 mod handle;
+mod host;
 mod listener;
 mod muxer;
 mod paths;
@@ -38,7 +39,7 @@ pub(crate) use self::address::{any_port_for, socket_address};
 pub(crate) use self::handle::QuicHandle;
 use self::listener::QuicListener;
 pub(super) use self::settings::{QuicOptions, QuicSettings};
-pub use self::{handle::Inbox, paths::QuicPaths};
+pub use self::{handle::Inbox, host::EmulatedHost, paths::QuicPaths};
 use super::connections::Dial;
 
 /// With an address as the name, rustls sends none, as libp2p's specification requires.

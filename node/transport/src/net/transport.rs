@@ -37,7 +37,7 @@ use super::{
     connections::{Connections, Dial},
     contacts::{DialledHosts, ResolvedPeers},
     limits::Lists,
-    quic::{QuicOptions, QuicSettings, QuicTransport},
+    quic::{EmulatedHost, QuicOptions, QuicSettings, QuicTransport},
     security::Security,
     shared_port::{SharedPort, fallback_of},
     tls::Tls,
@@ -272,6 +272,23 @@ pub fn real(
     Ok((transport, Some(client)))
 }
 
+/// The node's QUIC and its meter on `host`. It opens no socket of this machine.
+pub fn emulated_quic(
+    keypair: &identity::Keypair,
+    guard: &Guard,
+    host: Arc<dyn EmulatedHost>,
+) -> Result<Connections, TransportFailure> {
+    let quic = quic(keypair, guard, true, Some(host))?;
+    let direct = TransportTimeout::new(quic, CONNECT_MAX).boxed();
+
+    Ok(metered(
+        direct,
+        guard.traffic.clone(),
+        Ports::emulated(),
+        true,
+    ))
+}
+
 /// Adds connections through circuit relays to `transport`.
 pub fn with_circuits(
     transport: Connections,
@@ -301,20 +318,49 @@ fn direct(
     };
     let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true));
     let tcp = guard.shared_port.extend(tcp, psk.is_some());
-    let Some(key) = psk else {
-        let options = QuicOptions {
-            window_bytes: guard.rules().window,
-            probes_mtu,
+    let paths = guard.traffic.tcp_paths().clone();
+    let upgrade = move |socket, end| {
+        let (socket, listing) = paths.watch(socket);
+        let upgrading = async move {
+            let (peer, muxer) = match psk {
+                Some(key) => {
+                    let private = PnetConfig::new(key).handshake(socket).await;
+                    let private = private.map_err(io::Error::other)?;
+                    security.upgrade(private, end).await?
+                }
+                None => security.upgrade(socket, end).await?,
+            };
+            listing.publish(peer);
+            io::Result::Ok((peer, muxer))
         };
-        let settings = QuicSettings::new(keypair, options).map_err(TransportFailure::Quic)?;
-        let quic = QuicTransport::new(settings, guard.traffic.quic_paths().clone());
-
-        let both = upgraded(tcp, security).or_transport(quic);
-        return Ok(both.map(|either, _| either.into_inner()).boxed());
+        upgrading.boxed()
     };
-    let config = PnetConfig::new(key);
-    let private = tcp.and_then(move |socket, _| config.handshake(socket));
-    Ok(upgraded(private, security))
+
+    let tcp = tcp.and_then(upgrade).boxed();
+    if psk.is_some() {
+        return Ok(tcp);
+    }
+    let both = tcp.or_transport(quic(keypair, guard, probes_mtu, None)?);
+    Ok(both.map(|either, _| either.into_inner()).boxed())
+}
+
+fn quic(
+    keypair: &identity::Keypair,
+    guard: &Guard,
+    probes_mtu: bool,
+    host: Option<Arc<dyn EmulatedHost>>,
+) -> Result<QuicTransport, TransportFailure> {
+    let options = QuicOptions {
+        window_bytes: guard.rules().window,
+        probes_mtu,
+        host,
+    };
+    let settings = QuicSettings::new(keypair, options).map_err(TransportFailure::Quic)?;
+
+    Ok(QuicTransport::new(
+        settings,
+        guard.traffic.quic_paths().clone(),
+    ))
 }
 
 /// Adds Noise and yamux to a byte stream transport that has no use for TLS: circuits, whose relay
@@ -328,19 +374,9 @@ where
     T::ListenerUpgrade: Send,
 {
     let noise = noise::Config::new(keypair)?;
-    Ok(upgraded(transport, Security { noise, tls: None }))
-}
-
-fn upgraded<T>(transport: T, security: Security) -> Connections
-where
-    T: Transport + Send + Unpin + 'static,
-    T::Output: futures::AsyncRead + futures::AsyncWrite + Unpin + Send + 'static,
-    T::Error: Send + Sync,
-    T::Dial: Send,
-    T::ListenerUpgrade: Send,
-{
+    let security = Security { noise, tls: None };
     let upgrade = move |socket, end| security.upgrade(socket, end).boxed();
-    transport.and_then(upgrade).boxed()
+    Ok(transport.and_then(upgrade).boxed())
 }
 
 /// Marks dials to configured addresses. Wraps the DNS transport, so that it sees unresolved names.

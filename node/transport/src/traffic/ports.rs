@@ -55,6 +55,8 @@ pub struct Ports {
     open: Arc<Mutex<BoundedQueue<SocketAddr>>>,
     /// Signals each death. Nodes often die together, and a repair must not wait for a second one.
     deaths: watch::Sender<()>,
+    /// Whether the addresses exist only in memory, so that no real socket may test them.
+    is_emulated: bool,
 }
 
 /// The recent traffic of one connection.
@@ -79,11 +81,20 @@ impl Default for Ports {
         Self {
             open: Arc::new(Mutex::new(BoundedQueue::new(OPEN_MAX))),
             deaths: watch::channel(()).0,
+            is_emulated: false,
         }
     }
 }
 
 impl Ports {
+    /// Ports that never refuse, as if ICMP were filtered.
+    pub fn emulated() -> Self {
+        Self {
+            is_emulated: true,
+            ..Self::default()
+        }
+    }
+
     /// Watches a new connection, unless it is not over QUIC. The future ends if the peer dies.
     pub(super) fn watch(&self, remote: &Multiaddr) -> Option<(Arc<Pulse>, BoxFuture<'static, ()>)> {
         let port = socket_address(remote)?;
@@ -99,7 +110,7 @@ impl Ports {
         if let Some(port) = socket_address(address).filter(|port| is_direct || is_open(port)) {
             // Most handshakes with such peers are complete by then.
             sleep(SILENCE_MIN / 2).await;
-            if refuses(port, WAIT_MAX).await {
+            if !self.is_emulated && refuses(port, WAIT_MAX).await {
                 return io::ErrorKind::ConnectionRefused.into();
             }
         }
@@ -108,7 +119,7 @@ impl Ports {
 
     async fn wait_for_death(self, port: SocketAddr, pulse: Arc<Pulse>) {
         let mut deaths = self.deaths.subscribe();
-        let is_open = !refuses(port, WAIT_MAX).await;
+        let is_open = !self.is_emulated && !refuses(port, WAIT_MAX).await;
         lock(&self.open).retain(|&open| open != port);
         if !is_open {
             return pending().await;

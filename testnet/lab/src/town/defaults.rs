@@ -1,6 +1,6 @@
 //! Gives the nodes of a town the settings of a daemon without a configuration.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use libp2p::{
     core::{Transport, transport::timeout::TransportTimeout},
@@ -15,13 +15,13 @@ use opus_transport::{
         Connections, Guard, NetOptions,
         addr::Policy,
         limits::AddressLimits,
-        transport::{secure, with_circuits},
+        transport::{emulated_quic, secure, with_circuits},
     },
     traffic::{Ports, metered},
 };
 
 use super::{Town, transport::TownTransport};
-use crate::Wires;
+use crate::{Wires, packets::LabHost};
 
 /// Longest time to establish a connection, as in the daemon.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
@@ -39,21 +39,26 @@ pub(crate) struct NetParts {
 }
 
 /// Builds the network layer of a node in a town. `base` has its addresses, its mesh and its limit
-/// on connections.
+/// on connections. With a `host`, the node has QUIC instead of TCP.
 pub(crate) fn net_parts(
     town: Town,
     node: usize,
     wires: &Wires,
     keypair: &Keypair,
     base: NetOptions,
+    host: Option<LabHost>,
 ) -> anyhow::Result<NetParts> {
     let config = default_config()?;
     let guard = Guard::new(Policy::GlobalAndOwn(Vec::new()), &base.bootstrap);
     limits::set_rates(guard.traffic().meter(), &config.limits);
 
-    let tcp = TownTransport::new(town, node, wires.clone(), guard.clone());
-    let direct = TransportTimeout::new(secure(tcp, keypair)?, CONNECT_MAX).boxed();
-    let direct = metered(direct, guard.traffic().clone(), Ports::default(), false);
+    let direct = if let Some(host) = host {
+        emulated_quic(keypair, &guard, Arc::new(host))?
+    } else {
+        let tcp = TownTransport::new(town, node, wires.clone(), guard.clone());
+        let direct = TransportTimeout::new(secure(tcp, keypair)?, CONNECT_MAX).boxed();
+        metered(direct, guard.traffic().clone(), Ports::emulated(), false)
+    };
     let (transport, relay_client) = with_circuits(direct, keypair)?;
 
     Ok(NetParts {

@@ -24,8 +24,10 @@ pub(crate) struct Routers {
     /// The accept queue of each listening node.
     pub(super) listeners: BTreeMap<usize, mpsc::Sender<QueuedDial>>,
     sockets: BTreeMap<Ends, SocketState>,
-    /// By home and destination. Expired entries stay, and are reused.
-    mappings: BTreeMap<(usize, SocketAddr), DatagramMapping>,
+    /// Expired entries stay, and are reused.
+    mappings: BTreeMap<Ends, DatagramMapping>,
+    /// The public port that a router has chosen for a home's port and a destination.
+    random_ports: BTreeMap<Ends, u16>,
     ports_chosen: u16,
 }
 
@@ -70,7 +72,7 @@ enum SocketState {
 
 #[derive(Debug)]
 struct DatagramMapping {
-    port: u16,
+    inner_port: u16,
     sent_at: Time,
 }
 
@@ -85,33 +87,46 @@ impl Routers {
         port: u16,
         to: SocketAddr,
     ) -> SocketAddr {
-        let port = match (town.router(node), self.mappings.get(&(node, to))) {
-            (None, _) => return SocketAddr::new(public_ip(node), port),
-            (Some(Router::KeepsPorts), _) => port,
-            (Some(Router::RandomPorts), Some(mapping)) => mapping.port,
-            (Some(Router::RandomPorts), None) => self.ephemeral_port(),
+        let mut ends = Ends {
+            local: SocketAddr::new(public_ip(node), port),
+            remote: to,
         };
+        match town.router(node) {
+            None => return ends.local,
+            Some(Router::KeepsPorts) => {}
+            Some(Router::RandomPorts) => {
+                let chosen = self.random_ports.get(&ends).copied();
+                let chosen = chosen.unwrap_or_else(|| self.ephemeral_port());
+                self.random_ports.insert(ends, chosen);
+                ends.local.set_port(chosen);
+            }
+        }
 
-        let mapping = DatagramMapping { port, sent_at: now };
-        self.mappings.insert((node, to), mapping);
-        SocketAddr::new(public_ip(node), port)
+        let mapping = DatagramMapping {
+            inner_port: port,
+            sent_at: now,
+        };
+        self.mappings.insert(ends, mapping);
+        ends.local
     }
 
-    /// Whether a datagram passes the router at its destination, if there is one.
-    pub(crate) fn admits_datagram(
+    /// The port at which a datagram reaches its node, unless a router drops it.
+    pub(crate) fn inner_port(
         &self,
         town: Town,
         now: Time,
         from: SocketAddr,
         to: SocketAddr,
-    ) -> bool {
-        let Some(node) = town.node_at(to.ip()) else {
-            return false;
-        };
-        let is_open = |mapping: &DatagramMapping| {
-            mapping.port == to.port() && now < mapping.sent_at + MAPPING_LIFETIME
-        };
-        town.router(node).is_none() || self.mappings.get(&(node, from)).is_some_and(is_open)
+    ) -> Option<u16> {
+        if town.router(town.node_at(to.ip())?).is_none() {
+            return Some(to.port());
+        }
+
+        let mapping = self.mappings.get(&Ends {
+            local: to,
+            remote: from,
+        })?;
+        (now < mapping.sent_at + MAPPING_LIFETIME).then_some(mapping.inner_port)
     }
 
     /// Begins a dial. Like libp2p's TCP, it takes a new port if the listening one already has a

@@ -56,13 +56,13 @@ fn routers_admit_only_timely_replies_to_datagrams() {
     let (now, later) = (Time::ZERO, Time::ZERO + Duration::from_secs(31));
     for home in [1, 3] {
         let mut routers = Routers::default();
-        assert!(!routers.admits_datagram(TOWN, now, at(0), at(home)));
+        assert_eq!(routers.inner_port(TOWN, now, at(0), at(home)), None);
 
         let observed = routers.map_datagram(TOWN, now, home, 1, at(0));
         assert_eq!(observed == at(home), home == 1);
-        assert!(routers.admits_datagram(TOWN, now, at(0), observed));
-        assert!(!routers.admits_datagram(TOWN, now, at(2), observed));
-        assert!(!routers.admits_datagram(TOWN, later, at(0), observed));
+        assert_eq!(routers.inner_port(TOWN, now, at(0), observed), Some(1));
+        assert_eq!(routers.inner_port(TOWN, now, at(2), observed), None);
+        assert_eq!(routers.inner_port(TOWN, later, at(0), observed), None);
     }
 }
 
@@ -75,7 +75,7 @@ fn small_town_draws_one_to_three_servers() {
 fn listening() -> Vec<TownTransport> {
     let config = LabConfig::town(TOWN, Seed::new(1)).unwrap();
     let network = Network::new(config.topology, config.conditions, config.seed).unwrap();
-    let wires = Wires::of_town(network, TOWN);
+    let wires = Wires::of_town(network, TOWN, false, config.seed);
     let listen = |node| {
         let guard = Guard::new(Policy::Any, &[]);
         let mut transport = TownTransport::new(TOWN, node, wires.clone(), guard);

@@ -75,7 +75,7 @@ async fn dialled_measurement_costs_four_times_more_than_datagrams() {
     let panics = PanicWatch::start();
     let topology = Topology::from(Matrix::parse("0 20\n20 0").unwrap());
     let network = Network::new(topology, Conditions::default(), Seed::new(5)).unwrap();
-    let wires = Wires::new(network, PORT_BASE);
+    let wires = Wires::new(network, PORT_BASE, Seed::new(1));
     let (_, mut measuring) = node(0, &wires);
     let (target, mut measured) = node(1, &wires);
     let peer = opus_swarm::peer_id(&target);

@@ -30,7 +30,10 @@ pub(super) fn acked_bytes(connection: &quinn::Connection) -> Arc<AtomicU64> {
 }
 
 #[derive(Debug)]
-pub(super) struct RateControllers;
+pub(super) struct RateControllers {
+    /// The zero of an emulated wall clock.
+    pub(super) epoch: Option<Instant>,
+}
 
 #[derive(Clone, Debug)]
 struct RateController {
@@ -44,8 +47,11 @@ struct RateController {
 impl ControllerFactory for RateControllers {
     fn build(self: Arc<Self>, now: Instant, _mtu: u16) -> Box<dyn congestion::Controller> {
         // quinn reads `now` before it starts TLS, which can take long the first time.
-        let wall_clock = UNIX_EPOCH.elapsed().unwrap_or_default();
-        let created_at = Time::ZERO + wall_clock.saturating_sub(now.elapsed());
+        let wall_clock = || {
+            let elapsed = UNIX_EPOCH.elapsed().unwrap_or_default();
+            elapsed.saturating_sub(now.elapsed())
+        };
+        let created_at = Time::ZERO + self.epoch.map_or_else(wall_clock, |epoch| now - epoch);
 
         Box::new(RateController {
             controller: Controller::new(created_at),

@@ -179,6 +179,7 @@ fn ours() -> Node {
     let options = QuicOptions {
         window_bytes: None,
         probes_mtu: true,
+        host: None,
     };
     let settings = QuicSettings::new(&keypair, options).unwrap();
 

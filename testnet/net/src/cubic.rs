@@ -6,8 +6,9 @@ use opus_core::Time;
 const SCALE: f64 = 0.4;
 const DECREASE: f64 = 0.7;
 
+/// The window of one connection.
 #[derive(Debug)]
-pub(super) struct Cubic {
+pub struct Cubic {
     window: f64,
     /// Absent during slow start.
     epoch: Option<CubicEpoch>,
@@ -32,7 +33,8 @@ impl Default for Cubic {
 }
 
 impl Cubic {
-    pub(super) fn on_ack(&mut self, now: Time, sent_at: Time) {
+    /// Handles the acknowledgement of one packet.
+    pub fn on_ack(&mut self, now: Time, sent_at: Time) {
         let Some(epoch) = &mut self.epoch else {
             self.window += 1.0;
             return;
@@ -50,7 +52,8 @@ impl Cubic {
         self.window = self.window.max(epoch.reno_window);
     }
 
-    pub(super) fn on_loss(&mut self, now: Time, sent_at: Time) {
+    /// Handles the loss of one packet.
+    pub fn on_loss(&mut self, now: Time, sent_at: Time) {
         let plateau = match &self.epoch {
             Some(epoch) if sent_at < epoch.began_at => return,
             Some(epoch) if self.window < epoch.plateau => self.window * (1.0 + DECREASE) / 2.0,
@@ -66,7 +69,8 @@ impl Cubic {
         });
     }
 
-    pub(super) const fn window(&self) -> f64 {
+    /// The packets that may be in flight.
+    pub const fn window(&self) -> f64 {
         self.window
     }
 }
