@@ -52,7 +52,7 @@ const ABSORBED_FOR: Duration = Duration::from_secs(10);
 const PLAN_FIRST: Duration = Duration::from_secs(3);
 
 /// Age from which a slot counts as missing, by level. Its nodes may have rejoined elsewhere, where
-/// they count after [`DOUBLE_JOINED`]. At level 1 this is slightly above the eviction timeout; on
+/// they count after [`DOUBLE_JOINED`]. At level 1 this is about the term of a lease; on
 /// higher levels it leaves a new agent time to report.
 const STALE: [Duration; LEVELS_MAX as usize] = [
     Duration::from_secs(7),

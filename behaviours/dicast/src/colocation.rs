@@ -7,11 +7,11 @@
 //! dedicated cluster.
 //!
 //! Only replies from agents that the directory lists, directly or through a deputy, move members.
-//! Any other peer can at most trigger a lookup.
+//! Any other peer can at most reschedule a lookup and its publication.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use opus_core::{ClusterRef, Contact, NodeId, Time};
+use opus_core::{Backoff, ClusterRef, Contact, NodeId, Time};
 use rand::RngExt;
 
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
     ctx::Ctx,
     label::{self, Colocate, Label, LabelCount},
     membership::relocation::Relocation,
-    timer::{JITTER, doubled},
+    timer::JITTER,
 };
 
 /// Range of the delay before the first lookup of a label, as a fraction of the announcement
@@ -38,8 +38,8 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(4);
 const ASKED_PER_LOOKUP: usize = 2;
 const ASKED_TOTAL_MAX: usize = 4;
 
-/// Lookups without any move after which this agent publishes anyway, because the larger group may
-/// be a false claim.
+/// Lookups that report a larger group but move no member, after which this agent publishes anyway.
+/// The larger group may be a false claim.
 const IDLE_MAX: u32 = 4;
 
 /// Lookups per heartbeat; further labels wait for the next one.
@@ -71,8 +71,11 @@ struct LabelSearch {
     hinted_at: Time,
     /// The parent's id and whether the cluster was dedicated when the search started.
     at: (Option<u64>, bool),
-    /// The group's size at the last lookup; `idle` counts the consecutive lookups without a change.
+    /// The group's size at the last lookup.
     nodes: u32,
+    /// Whether the last lookup found a larger group.
+    found_larger: bool,
+    /// Such lookups since the group's size last changed.
     idle: u32,
 }
 
@@ -135,7 +138,7 @@ impl Colocation {
 
     fn look_up(&mut self, ctx: &mut Ctx, now: Time, label: Label) {
         let draw = ctx.rng.random_range(JITTER.0..JITTER.1);
-        let (first, longest) = (
+        let interval = Backoff::new(
             config::ANNOUNCE_INTERVAL.mul_f64(FIRST_INTERVAL),
             config::PUBLISH_INTERVAL,
         );
@@ -143,13 +146,14 @@ impl Colocation {
         let Some(search) = self.searches.get_mut(&label) else {
             return;
         };
-        let pause = doubled(first, search.queries, longest);
+        let pause = interval.nth(search.queries);
         search.query_at = now + pause.mul_f64(draw);
         search.queries = search.queries.saturating_add(1);
         search.publish_at = Some(now + PUBLISH_DELAY);
         search.asked.clear();
+        let found_larger = std::mem::take(&mut search.found_larger);
         search.idle = if search.nodes == nodes {
-            search.idle + 1
+            search.idle + u32::from(found_larger)
         } else {
             0
         };
@@ -273,21 +277,29 @@ impl Colocation {
         let more = rank(count) > rank(&ours);
         if count.asks {
             if more && now.since(search.hinted_at) >= config::QUERY_INTERVAL {
-                // The sender publishes once it has the reply, and the next lookup finds it.
+                // The sender publishes once it has the reply, and the next lookup finds it. A
+                // publication from here in between would overwrite that record.
                 search.hinted_at = now;
-                search.query_at = search.query_at.min(now + REPEAT_INTERVAL);
+                search.publish_at = None;
+                search.query_at = now + REPEAT_INTERVAL;
             }
             return;
         }
         if !search.asked.contains(&from) {
             return;
         }
+
+        let yields = more && search.idle < IDLE_MAX;
+        if yields {
+            // Also on a deputy's word, because the request to its agent may be lost.
+            search.found_larger = true;
+            search.publish_at = None;
+            search.query_at = search.query_at.min(now + REPEAT_INTERVAL);
+        }
         if from != count.agent.id {
             // A deputy knows too little about the parent cluster.
             self.request_count(ctx, now, label, &count.agent);
-        } else if more && search.idle < IDLE_MAX {
-            search.publish_at = None;
-            search.query_at = search.query_at.min(now + REPEAT_INTERVAL);
+        } else if yields {
             self.join_larger_group(ctx, relocation, now, count);
         } else if !more {
             search.must_follow = false;

@@ -24,7 +24,7 @@ pub(crate) const PING_INTERVAL: Duration = Duration::from_millis(300);
 pub(crate) const AGENT_SILENCE: Duration = Duration::from_millis(5_250);
 /// Silence after which a member looks for another cluster.
 pub(crate) const ORPHAN_SILENCE: Duration = Duration::from_secs(12);
-/// Direct and indirect pings start this long before the eviction timeout.
+/// A member is a suspect for this long before its lease ends.
 pub(crate) const SUSPICION_LEAD: Duration = Duration::from_millis(1_500);
 
 /// Timeout of a join request.
@@ -88,7 +88,7 @@ pub struct Config {
     /// Interval at which the first deputy of a level-1 cluster audits its agent; other deputies
     /// audit far less often. `None` disables audits.
     pub audit: Option<Duration>,
-    /// Eviction timeouts.
+    /// Terms of the members' leases.
     pub liveness: LivenessConfig,
     /// Interval between the first relocation attempts after a join, with 50 % jitter.
     pub early_relocation_interval: Duration,
@@ -115,34 +115,21 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Returns the eviction timeouts at `level`: for a member that has contacted this agent, and
-    /// for one that has not.
-    pub(crate) const fn silences(&self, level: u8) -> (Duration, Duration) {
-        if level > 1 {
-            (self.liveness.cluster_silence, self.liveness.cluster_silence)
-        } else {
-            (
-                self.liveness.member_silence,
-                self.liveness.member_silence_new,
-            )
-        }
-    }
-
     /// Member count at which a cluster splits.
     pub const fn size_split(&self) -> usize {
         3 * self.size_min
     }
 }
 
-/// Eviction timeouts.
+/// Terms of the leases, after which an agent evicts a member that has not renewed its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LivenessConfig {
-    /// Silence after which a member is evicted, if pings fail too.
+    /// Term of a node. It covers a stall of 5 s that follows a lost heartbeat.
     pub member_silence: Duration,
-    /// The eviction timeout for a member that has not yet contacted its new agent. It is shorter,
-    /// because members send a heartbeat as soon as they learn of a takeover.
+    /// First term of a node after the takeover from a silent agent. It is shorter, because members
+    /// send a heartbeat as soon as they learn of a takeover.
     pub member_silence_new: Duration,
-    /// Silence after which a child cluster is evicted. If its agent and all deputies crashed, the
+    /// Term of a child cluster. If its agent and all deputies crashed, the
     /// survivors need this time to notice, claim the role and report.
     pub cluster_silence: Duration,
 }
@@ -150,7 +137,7 @@ pub struct LivenessConfig {
 impl Default for LivenessConfig {
     fn default() -> Self {
         Self {
-            member_silence: Duration::from_millis(6_500),
+            member_silence: Duration::from_millis(7_250),
             member_silence_new: Duration::from_secs(5),
             cluster_silence: Duration::from_secs(8),
         }

@@ -224,6 +224,17 @@ impl Ctx {
         self.me.reachable && self.health.is_fit()
     }
 
+    /// Whether the lease of `member` at `level` is about to end.
+    pub(crate) fn is_suspected(&self, now: Time, level: u8, member: NodeId) -> bool {
+        let role = self.tree.roles.get(&level);
+        let child = role.and_then(|role| role.children.get(role.view.roster.find(member)?));
+        child.is_some_and(|child| {
+            child
+                .lease
+                .is_ending(now, &self.config, &self.health, level)
+        })
+    }
+
     /// Builds this node's member entry, as the agent of `child` if one is given.
     pub(crate) fn own_entry(&self, now: Time, child: Option<ClusterRef>, size: u32) -> MemberEntry {
         let up_s = now.since(self.me.started).as_secs();

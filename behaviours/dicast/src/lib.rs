@@ -17,8 +17,8 @@
 //!   must have lost contact too. A parent grants each epoch once, and only for clusters that it
 //!   named. A deputy that acts without a grant renames the cluster. Two agents therefore never hold
 //!   the same cluster and epoch. No quorum is needed, so both sides of a partition keep working.
-//! - **Eviction.** The agent and one other member ping a silent member. If both fail, the agent
-//!   evicts it.
+//! - **Lease.** An entry lasts only while the member renews it: by heartbeats, or by naming the
+//!   cluster when the agent or a witness pings it.
 //! - **Local health.** A slow node waits longer before it suspects peers, and holds no agent role.
 //!   Its own stalls never count as silence of its peers.
 //! - **Split and merge.** Above 3d - 1 members, a cluster splits by the members' delays to two

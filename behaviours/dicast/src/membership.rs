@@ -2,7 +2,6 @@
 
 pub(crate) mod events;
 pub(crate) mod join;
-pub(crate) mod offers;
 pub(crate) mod rejoin;
 pub(crate) mod relocation;
 pub(crate) mod search;

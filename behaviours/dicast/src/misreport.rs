@@ -11,8 +11,8 @@ pub(crate) enum Misreport {
     Parent,
     /// It inflates all values in its snapshots.
     Members,
-    /// It inflates the value of one slot in its snapshots.
-    MemberEntry(u8),
+    /// It inflates the values of a bitmap of slots in its snapshots.
+    MemberEntries(u64),
     /// It inflates all values except the receiver's own.
     Others,
 }
@@ -26,7 +26,8 @@ impl Misreport {
     }
 
     pub(crate) fn of_member(self, slot: u8, x: f64) -> f64 {
-        let inflates = self == Self::Members || self == Self::MemberEntry(slot);
+        let inflates = self == Self::Members
+            || matches!(self, Self::MemberEntries(slots) if slots >> slot & 1 == 1);
         if inflates { x + 30.0 } else { x }
     }
 }

@@ -37,8 +37,8 @@ pub(crate) struct Requests {
 pub(crate) enum PingPurpose {
     /// Checks the agent of this node's cluster at this level.
     Agent(u8),
-    /// Checks a member, given by level and slot.
-    Member(u8, u8),
+    /// Asks this member at this level to renew its lease.
+    Member(u8, NodeId),
     /// Serves another member's indirect ping.
     Indirect { asker: NodeId, nonce: u64 },
 }
@@ -63,8 +63,8 @@ struct PendingIndirectPing {
 pub(crate) enum IndirectPingPurpose {
     /// Confirms that the agent at this level is silent.
     Agent(u8),
-    /// Checks a member, given by level and slot.
-    Member(u8, u8),
+    /// Asks this member to renew its leases.
+    Member(NodeId),
     /// Tests whether members can reach the first deputy at this level.
     Deputy(u8),
 }
@@ -180,7 +180,7 @@ impl Requests {
         let to = ping.of.id;
         let suspected = match ping.purpose {
             PingPurpose::Agent(_) => true,
-            PingPurpose::Member(level, slot) => ctx.tree.is_suspected(level, slot),
+            PingPurpose::Member(level, member) => ctx.is_suspected(now, level, member),
             PingPurpose::Indirect { .. } => false,
         };
         if suspected {
@@ -245,7 +245,7 @@ impl Requests {
         if ours || ctx.tree.is_silent_agent(request.about.id) {
             let result = PingResult {
                 nonce: request.nonce,
-                alive: ours,
+                clusters: ours.then(|| ctx.tree.cluster_tags()),
             };
             ctx.send(now, from, Message::PingResult(result));
             return;

@@ -12,10 +12,10 @@ use crate::{
     cluster::{EntryStatus, MemberEntry, Roster, SLOTS_MAX, View},
     label::{Colocate, Label, LabelCount, MemberFlags},
     wire::{
-        Accusation, AgentHeartbeat, Audit, AuditReply, EntryUpdate, Fenced, Grant, Heartbeat,
-        Hello, IndirectPing, Join, Leave, Merge, Merged, PingResult, Push, PushAck, Redirect,
-        Reshape, Reshaped, RoleClaim, RoleTransfer, SlotAdjustment, Specs, SplitDelays, SplitProbe,
-        Takeover, ViewDelta, ViewDigest, Welcome, Widths,
+        Accusation, AgentHeartbeat, Audit, AuditReply, ClusterTags, EntryUpdate, Fenced, Grant,
+        Heartbeat, Hello, IndirectPing, Join, Leave, Merge, Merged, PingResult, Pong, Push,
+        PushAck, Redirect, Reshape, Reshaped, RoleClaim, RoleTransfer, SlotAdjustment, Specs,
+        SplitDelays, SplitProbe, Takeover, ViewDelta, ViewDigest, Welcome, Widths,
     },
 };
 
@@ -83,6 +83,18 @@ impl MessageGenerator<'_, '_> {
 
     fn tag(&mut self) -> u16 {
         self.cluster().tag()
+    }
+
+    fn cluster_tags(&mut self) -> ClusterTags {
+        let count = self.draw.below(u32::from(LEVELS_MAX) + 1);
+        Few((0..count).map(|_| self.tag()).collect())
+    }
+
+    fn pong(&mut self) -> Pong {
+        Pong {
+            nonce: u64::from(self.draw.small()),
+            clusters: self.cluster_tags(),
+        }
     }
 
     fn draw_range(&mut self) -> DrawRange {
@@ -276,14 +288,14 @@ impl MessageGenerator<'_, '_> {
             }
             3 => Message::AgentHeartbeat(self.heartbeat()),
             4 => Message::Ping(self.draw.any()),
-            5 => Message::Pong(u64::from(self.draw.small())),
+            5 => Message::Pong(self.pong()),
             6 => Message::IndirectPing(IndirectPing {
                 nonce: self.draw.any(),
                 about: self.draw.contact(),
             }),
             7 => Message::PingResult(PingResult {
                 nonce: u64::from(self.draw.small()),
-                alive: self.draw.flag(),
+                clusters: self.draw.flag().then(|| self.cluster_tags()),
             }),
             8 => Message::Join(Join {
                 target: level,
@@ -442,6 +454,7 @@ impl MessageGenerator<'_, '_> {
                     .flag()
                     .then(|| self.welcome(level.saturating_add(1))),
                 far: Few(vec![self.draw.contact()]),
+                silences: Few(vec![(self.slot(), self.span())]),
                 adjustments: Few(vec![SlotAdjustment {
                     slot: self.slot(),
                     double: self.draw.any(),
@@ -482,6 +495,7 @@ impl MessageGenerator<'_, '_> {
             4 => Message::Merge(Merge {
                 view: self.view(level),
                 missing: self.draw.any(),
+                silences: Few(vec![(self.slot(), self.span())]),
                 adjustments: Few(vec![SlotAdjustment {
                     slot: self.slot(),
                     double: self.draw.any(),

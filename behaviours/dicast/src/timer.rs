@@ -1,7 +1,5 @@
 //! The timers of the machine, and the limits and jitter that go with them.
 
-use std::time::Duration;
-
 use opus_core::LEVELS_MAX;
 
 /// Maximum number of pings in progress. Overflow: the new ping is not sent.
@@ -19,9 +17,6 @@ pub(crate) const TIMERS_MAX: usize =
 /// Jitter range of announcement and query intervals.
 pub(crate) const JITTER: (f64, f64) = (0.75, 1.25);
 
-/// Maximum number of doublings of an interval.
-const DOUBLINGS_MAX: u32 = 16;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Timer {
     /// The heartbeat interval has elapsed.
@@ -32,7 +27,7 @@ pub(crate) enum Timer {
     Relocation,
     /// The agent at this level may have exceeded its silence timeout.
     AgentSilence(u8),
-    /// A member of the cluster at this level may be late or due for eviction.
+    /// A member of the cluster at this level may be late, or its lease may have ended.
     MemberSilence(u8),
     /// The next ping or role claim for this level's silent agent is due.
     Takeover(u8),
@@ -90,9 +85,4 @@ impl Timer {
             Self::Tick | Self::Relocation | Self::Report(_) | Self::Push(_) | Self::Keys => false,
         }
     }
-}
-
-/// Returns `first` doubled `times` times, but at most `longest`.
-pub(crate) fn doubled(first: Duration, times: u32, longest: Duration) -> Duration {
-    (first * (1 << times.min(DOUBLINGS_MAX))).min(longest)
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use opus_core::{BoundedQueue, ClusterRef, Contact, FlatMap, NodeId, Time};
+use opus_core::{BoundedQueue, ClusterRef, Contact, FlatMap, LEVELS_MAX, NodeId, Time, pack::Few};
 
 use self::{
     membership::{AgentSuspicion, Membership},
@@ -12,7 +12,7 @@ use self::{
 use crate::{
     cluster::{Ancestor, View},
     slot_map::SetBits,
-    wire::RoleTransfer,
+    wire::{ClusterTags, RoleTransfer},
 };
 
 pub(crate) mod membership;
@@ -40,6 +40,8 @@ pub(crate) struct TreePosition {
     pub(crate) forwardings: BoundedQueue<Forwarding>,
     /// The agent that evicted this node, until the node has joined a cluster again.
     pub(crate) evicted_by: Option<NodeId>,
+    /// When this node last asked an unknown agent for the membership that it assumes.
+    pub(crate) queried_at: Time,
     /// When this node started to transfer its roles in order to leave.
     pub(crate) leaving_since: Option<Time>,
     /// The last known number of nodes in the tree, and its expiry time.
@@ -73,6 +75,7 @@ impl TreePosition {
             transfers: BTreeMap::new(),
             forwardings: BoundedQueue::new(FORWARDINGS_MAX),
             evicted_by: None,
+            queried_at: Time::ZERO,
             leaving_since: None,
             known_size: None,
         }
@@ -188,6 +191,12 @@ impl TreePosition {
         self.leaf.iter().chain(above)
     }
 
+    /// Returns the tags of the clusters that this node is a member of.
+    pub(crate) fn cluster_tags(&self) -> ClusterTags {
+        let tags = self.memberships().map(|it| it.view.cluster.tag());
+        Few(tags.take(usize::from(LEVELS_MAX)).collect())
+    }
+
     /// Returns the level at which this node is a member of the cluster with this tag and agent.
     pub(crate) fn level_of_tag(&self, tag: u16, agent: NodeId) -> Option<u8> {
         let is_it = |level: &u8| {
@@ -197,12 +206,15 @@ impl TreePosition {
         self.membership_levels().find(is_it)
     }
 
-    /// Returns the level of the role whose cluster has this tag.
-    pub(crate) fn role_of_tag(&self, tag: u16) -> Option<u8> {
-        let mut roles = self.roles.iter();
-        roles
-            .find(|(_, role)| role.view.cluster.tag() == tag)
-            .map(|(&level, _)| level)
+    /// Returns the level of the role whose cluster has this tag. If two tags collide, the cluster
+    /// that lists `sender` wins.
+    pub(crate) fn role_of_tag(&self, tag: u16, sender: NodeId) -> Option<u8> {
+        let roles = self.roles.iter();
+        let tagged = roles.filter(|(_, role)| role.view.cluster.tag() == tag);
+        let lists_sender = |role: &AgentRole| role.view.roster.find(sender).is_some();
+        let (&level, _) =
+            tagged.reduce(|one, other| if lists_sender(one.1) { one } else { other })?;
+        Some(level)
     }
 
     /// Returns the level of the role whose cluster had this tag under an earlier name or epoch.
@@ -261,13 +273,6 @@ impl TreePosition {
         let mut searches = self.searches.iter();
         let (&target, _) = searches.find(|(_, search)| search.asked == Some(from))?;
         Some(target)
-    }
-
-    /// Whether the member in `slot` is under suspicion.
-    pub(crate) fn is_suspected(&self, level: u8, slot: u8) -> bool {
-        let role = self.roles.get(&level);
-        let child = role.and_then(|role| role.children.get(slot));
-        child.is_some_and(|child| child.suspicion.is_some())
     }
 
     /// Whether `about` is an agent of this node and failed to answer its pings.

@@ -19,8 +19,8 @@ mod view_sync;
 use std::time::Duration;
 
 use opus_core::{
-    ClusterRef, Contact, Limits, Malformed, NodeId, Wire, pack::Few, packed, packed_enum,
-    serde_packed,
+    ClusterRef, Contact, LEVELS_MAX, Limits, Malformed, NodeId, Wire, pack::Few, packed,
+    packed_enum, serde_packed,
 };
 use opus_model::OptionalPosition;
 
@@ -148,7 +148,7 @@ packed!(AgentHeartbeat {
 pub struct RoleClaim {
     /// The cluster under its current agent.
     pub cluster: ClusterRef,
-    /// The deputy.
+    /// The deputy, with the number of nodes in its copy of the roster.
     pub entry: MemberEntry,
     /// Whether the agent asks for its successor. Otherwise the deputy asks for itself.
     pub voluntary: bool,
@@ -286,6 +286,8 @@ pub struct RoleTransfer {
     pub far: Few<Contact, TRANSFER_CONTACTS_MAX>,
     /// Pending count adjustments of single slots.
     pub adjustments: Few<SlotAdjustment, { crate::cluster::SLOTS_MAX }>,
+    /// The members that are late.
+    pub silences: Silences,
     /// Missing nodes that belong to no slot.
     pub missing: u32,
     /// Possible duplicates that belong to no particular slot.
@@ -300,10 +302,14 @@ packed!(RoleTransfer {
     up,
     far,
     adjustments,
+    silences,
     missing,
     double,
     barred
 });
+
+/// Slots with the time since their leases were renewed. A lease runs on under a new agent.
+pub type Silences = Few<(u8, Duration), { crate::cluster::SLOTS_MAX }>;
 
 /// A temporary adjustment of how a slot is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -327,12 +333,15 @@ pub struct Merge {
     pub missing: u32,
     /// Its pending count adjustments.
     pub adjustments: Few<SlotAdjustment, { crate::cluster::SLOTS_MAX }>,
+    /// Its members that are late.
+    pub silences: Silences,
 }
 
 packed!(Merge {
     view,
     missing,
-    adjustments
+    adjustments,
+    silences
 });
 
 /// The reply to [`Merge`], with the members' new slots.
@@ -395,7 +404,7 @@ packed!(EntryUpdate {
     deputies
 });
 
-/// A member's notice to its agent that it leaves.
+/// A member's notice to its agent that it leaves. If it is lost, the lease ends a little later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leave {
     /// Tag of the cluster.
@@ -408,6 +417,20 @@ pub struct Leave {
 }
 
 packed!(Leave { tag, slot, known });
+
+/// The tags of the clusters that a node is a member of, at most one per level.
+pub type ClusterTags = Few<u16, { LEVELS_MAX as usize }>;
+
+/// The reply to a ping.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Pong {
+    /// Nonce of the ping.
+    pub nonce: u64,
+    /// The clusters in which the sender renews its lease.
+    pub clusters: ClusterTags,
+}
+
+packed!(Pong { nonce, clusters });
 
 /// Asks another member to ping a suspect (SWIM's indirect ping).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -425,11 +448,11 @@ packed!(IndirectPing { nonce, about });
 pub struct PingResult {
     /// Nonce of the request.
     pub nonce: u64,
-    /// Whether the suspect replied.
-    pub alive: bool,
+    /// The clusters in the suspect's reply, or `None` if it is silent.
+    pub clusters: Option<ClusterTags>,
 }
 
-packed!(PingResult { nonce, alive });
+packed!(PingResult { nonce, clusters });
 
 macro_rules! messages {
     ($($(#[$doc:meta])* $kind:literal $name:ident($body:ty)),* $(,)?) => {
@@ -460,8 +483,8 @@ messages! {
     1 AgentHeartbeat(AgentHeartbeat),
     /// Direct ping. The reply is `Pong` with the same nonce.
     2 Ping(u64),
-    /// Reply to `Ping`.
-    3 Pong(u64),
+    /// See [`Pong`].
+    3 Pong(Pong),
     /// See [`IndirectPing`].
     4 IndirectPing(IndirectPing),
     /// See [`PingResult`].

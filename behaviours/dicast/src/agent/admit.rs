@@ -102,10 +102,12 @@ fn admit(ctx: &mut Ctx, now: Time, level: u8, join: &Join) {
     };
     let kept = if entry.flags().fit { 0 } else { KEPT_FOR_FIT };
     let has_capacity = roster.len() + coming + kept < SLOTS_MAX;
-    // A relocating member can wait until a split is over.
+    // A relocating member can wait until a split is over. It gains nothing from a remnant that is
+    // about to merge, and the move would leave it uncounted.
+    let is_remnant = level == 1 && roster.len() < ctx.config.size_min / 2;
     let open = match role.phase {
         Phase::Merging { .. } | Phase::Transferring => false,
-        Phase::Idle => !waits || roster.len() < size_split,
+        Phase::Idle => !waits || !is_remnant && roster.len() < size_split,
         Phase::Measuring { .. } | Phase::AwaitingEpoch(_) => !waits,
     };
     if known.is_none() && !(has_capacity && open) {

@@ -1,10 +1,14 @@
-//! An agent's failure detector.
+//! An agent's failure detector: each entry of its roster is a lease that only the member renews.
 //!
-//! A member whose heartbeats stop is pinged by the agent and by another member, as in SWIM. The
-//! agent evicts it if both pings fail and its silence timeout has expired.
+//! A heartbeat renews the lease. A member whose heartbeat is late is pinged, by the agent and then
+//! by *witnesses* among the other members, as in SWIM. Its reply lists its clusters, and renews the
+//! lease only if this cluster is among them. Being alive is thus not enough, and no lost message
+//! can keep a node in a cluster that it has left.
 
-use opus_core::{NodeId, Time};
-use rand::RngExt;
+use std::cmp::Reverse;
+
+use opus_core::{Contact, NodeId, Time};
+use rand::seq::SliceRandom;
 
 use super::roster;
 use crate::{
@@ -12,276 +16,127 @@ use crate::{
     ctx::Ctx,
     requests::{IndirectPingPurpose, PingPurpose, Requests},
     timer::Timer,
-    tree::role::MemberSuspicion,
+    tree::role::Renewal,
+    wire::ClusterTags,
 };
 
-/// Times that a member may answer pings without a heartbeat in between, before it is removed.
-const PONGS_WITHOUT_HEARTBEAT_MAX: u8 = 3;
+/// Witnesses asked after each failed ping. One may be stalled itself, and each costs a dial.
+const WITNESSES: usize = 2;
 
-/// Heartbeat intervals of silence after which a late member triggers no further indirect ping. One
-/// suffices, and each costs a dial.
-const INDIRECT_PING_WINDOW: u32 = 3;
-
-/// Starts and advances suspicions against silent members.
-pub(super) fn check_members(ctx: &mut Ctx, requests: &mut Requests, now: Time, level: u8) {
-    let silences = ctx.config.silences(level);
-    let (me, health) = (ctx.id(), &ctx.health);
-    let Some(role) = ctx.tree.roles.get_mut(&level) else {
-        return;
-    };
-    let (mut suspects, mut pending) = (Vec::new(), Vec::new());
-    for (slot, entry) in role.view.roster.iter() {
-        let Some(child) = role.children.get_mut(slot) else {
-            continue;
-        };
-        let timeout = health.stretch(child.timeout(silences));
-        // A suspicion without a result starts over.
-        let under_way = |suspicion: MemberSuspicion| now.since(suspicion.began) < timeout;
-        if child.suspicion.is_some_and(under_way) {
-            pending.push(slot);
-        } else if entry.id() != me
-            && now.since(child.last_received) + config::SUSPICION_LEAD > timeout
-        {
-            child.suspicion = Some(MemberSuspicion {
-                began: now,
-                unanswered: false,
-                confirmed: false,
-            });
-            suspects.push((slot, entry.contact.clone()));
-        }
-    }
-    for slot in pending {
-        try_evict(ctx, now, level, slot);
-    }
-    for (slot, contact) in suspects {
-        requests.ping(ctx, now, contact, PingPurpose::Member(level, slot));
-        request_indirect_ping(ctx, requests, now, level, slot);
-    }
-    ping_late_members(ctx, requests, now, level);
-}
-
-/// Pings level-1 members whose heartbeat is late. A reply restarts the silence, so that a later
-/// stall does not add to lost heartbeats or a broken path.
-fn ping_late_members(ctx: &mut Ctx, requests: &mut Requests, now: Time, level: u8) {
-    let (late, me) = (config::HEARTBEAT + config::GRACE, ctx.id());
-    let Some(role) = ctx.tree.roles.get_mut(&level).filter(|_| level == 1) else {
-        return;
-    };
-    let (mut pinged, mut next) = (Vec::new(), now + config::HEARTBEAT);
-    for (slot, entry) in role
-        .view
-        .roster
-        .iter()
-        .filter(|(_, entry)| entry.id() != me)
-    {
-        let child = role.children.get_mut(slot);
-        let Some(child) = child.filter(|child| child.suspicion.is_none()) else {
-            continue;
-        };
-        let due = child.last_alive().max(child.probed)
-            + late
-            + config::heartbeat_pause(level, &entry.contact);
-        if due <= now {
-            child.probed = now;
-            pinged.push((slot, entry.contact.clone()));
-        } else {
-            next = next.min(due);
-        }
-    }
-    ctx.timers.set_earliest(Timer::MemberSilence(level), next);
-    for (slot, contact) in pinged {
-        requests.ping(ctx, now, contact, PingPurpose::Member(level, slot));
-    }
-}
-
-/// Handles failed direct pings of the member in `slot`.
-pub(crate) fn on_member_silent(
-    ctx: &mut Ctx,
-    requests: &mut Requests,
-    now: Time,
-    level: u8,
-    slot: u8,
-) {
-    let role = ctx.tree.roles.get_mut(&level);
-    let Some(child) = role.and_then(|role| role.children.get_mut(slot)) else {
-        return;
-    };
-    if let Some(suspicion) = &mut child.suspicion {
-        suspicion.unanswered = true;
-        try_evict(ctx, now, level, slot);
-    } else if now.since(child.last_alive()) < config::HEARTBEAT * INDIRECT_PING_WINDOW {
-        request_indirect_ping(ctx, requests, now, level, slot);
-    }
-}
-
-/// Asks another member to ping a silent one. If all members are silent, the direct pings
-/// decide.
-fn request_indirect_ping(ctx: &mut Ctx, requests: &mut Requests, now: Time, level: u8, slot: u8) {
+/// Evicts the members whose leases have ended, and pings those whose heartbeat is late.
+pub(crate) fn check_leases(ctx: &mut Ctx, requests: &mut Requests, now: Time, level: u8) {
     let me = ctx.id();
     let Some(role) = ctx.tree.roles.get_mut(&level) else {
         return;
     };
-    let Some(about) = role
-        .view
-        .roster
-        .get(slot)
-        .map(|entry| entry.contact.clone())
-    else {
-        return;
-    };
-    // A witness would need a new circuit, and the usual cause of late homes is a busy relay.
-    if about.is_behind_router() {
-        confirm_silence(ctx, now, level, slot);
-        return;
-    }
 
-    let silence = ctx.config.liveness.member_silence;
-    let active = role
-        .children
-        .iter()
-        .filter(|(_, child)| now.since(child.last_received) < silence);
-    let active: Vec<u8> = active.map(|(slot, _)| slot).collect();
-    let witnesses = role.view.roster.iter().filter(|(other, entry)| {
-        active.contains(other) && *other != slot && entry.id() != me && entry.id() != about.id
-    });
-    // The most recently active members are the most likely to reply.
-    let mut witnesses: Vec<_> = witnesses
-        .map(|(slot, entry)| (slot, entry.contact.clone()))
-        .collect();
-    if witnesses.is_empty() {
-        confirm_silence(ctx, now, level, slot);
-        return;
+    let (mut ended, mut late, mut next) = (Vec::new(), Vec::new(), now + config::HEARTBEAT);
+    for (slot, entry) in role.view.roster.iter() {
+        let Some(child) = role.children.get_mut(slot) else {
+            continue;
+        };
+        // A cell's agent is always its member.
+        if level == 1 && entry.id() == me {
+            continue;
+        }
+
+        let lease = &mut child.lease;
+        let end = lease.end(&ctx.config, &ctx.health, level);
+        let gap =
+            config::HEARTBEAT + config::GRACE + config::heartbeat_pause(level, &entry.contact);
+        let ping_at = lease.renewed.max(lease.pinged) + gap;
+        if end <= now {
+            ended.push(slot);
+        } else if ping_at <= now {
+            lease.pinged = now;
+            late.push(entry.contact.clone());
+            next = next.min(end);
+        } else {
+            next = next.min(end).min(ping_at);
+        }
     }
-    witnesses.sort_by_key(|(slot, _)| {
-        std::cmp::Reverse(role.children.get(*slot).map(|child| child.last_received))
-    });
-    witnesses.truncate(4);
-    let chosen = ctx.rng.random_range(0..witnesses.len());
-    let peer = witnesses.swap_remove(chosen).1;
-    requests.ping_indirectly(
-        ctx,
-        now,
-        &peer,
-        about,
-        IndirectPingPurpose::Member(level, slot),
-    );
+    ctx.timers.set(Timer::MemberSilence(level), next);
+
+    for slot in ended {
+        evict(ctx, now, level, slot);
+    }
+    for member in late {
+        let purpose = PingPurpose::Member(level, member.id);
+        requests.ping(ctx, now, member, purpose);
+    }
 }
 
-/// Asks another member after an indirect ping timed out, if the suspect is still late.
-pub(crate) fn retry_indirect_ping(
+/// Asks witnesses to ping a member that failed the agent's pings, if it is still late.
+pub(crate) fn ask_witnesses(
     ctx: &mut Ctx,
     requests: &mut Requests,
     now: Time,
     level: u8,
-    slot: u8,
+    member: NodeId,
 ) {
-    let late = config::HEARTBEAT + config::GRACE;
-    let role = ctx.tree.roles.get(&level);
-    let child = role.and_then(|role| role.children.get(slot));
-    if child.is_some_and(|child| now.since(child.last_alive()) > late) {
-        request_indirect_ping(ctx, requests, now, level, slot);
-    }
-}
-
-/// Notes that no other member reaches the member in `slot` either.
-pub(crate) fn confirm_silence(ctx: &mut Ctx, now: Time, level: u8, slot: u8) {
-    let role = ctx.tree.roles.get_mut(&level);
-    let child = role.and_then(|role| role.children.get_mut(slot));
-    if let Some(suspicion) = child.and_then(|child| child.suspicion.as_mut()) {
-        suspicion.confirmed = true;
-    }
-    try_evict(ctx, now, level, slot);
-}
-
-/// Handles the reply to an expired ping. A stalled member answers all pings when it resumes,
-/// whereas its first heartbeat may be lost.
-pub(crate) fn on_late_pong(ctx: &mut Ctx, now: Time, from: NodeId) {
-    let suspect = ctx.tree.roles.iter().find_map(|(&level, role)| {
-        let slot = role.view.roster.find(from)?;
-        let suspicion = role.children.get(slot)?.suspicion;
-        suspicion.map(|_| (level, slot))
-    });
-    if let Some((level, slot)) = suspect {
-        on_member_alive(ctx, now, level, slot, true);
-    }
-}
-
-/// Handles a suspect's reply to a direct or indirect ping. A member that keeps replying
-/// directly without sending heartbeats has joined another cluster.
-pub(crate) fn on_member_alive(ctx: &mut Ctx, now: Time, level: u8, slot: u8, to_us: bool) {
-    let Some(role) = ctx.tree.roles.get_mut(&level) else {
+    let Some(role) = ctx.tree.roles.get(&level) else {
         return;
     };
-    let Some(child) = role.children.get_mut(slot) else {
+    let roster = &role.view.roster;
+    let found = roster.find(member);
+    let found = found.and_then(|slot| roster.get(slot).zip(role.children.get(slot)));
+    let Some((entry, child)) = found else {
         return;
     };
-    if child.suspicion.is_none() {
-        // There is no suspicion yet, only a late heartbeat.
-        child.reached = now;
-        child.second_chance |= !to_us;
+    // A witness would need a new circuit, and the usual cause of late homes is a busy relay.
+    if entry.contact.is_behind_router() || now.since(child.lease.renewed) <= config::HEARTBEAT {
         return;
     }
-    child.suspicion = None;
-    child.last_received = now;
-    child.pongs_without_heartbeat += u8::from(to_us);
-    child.second_chance = true;
-    ctx.health.on_refuted();
-    if child.pongs_without_heartbeat >= PONGS_WITHOUT_HEARTBEAT_MAX {
-        if level > 1 {
-            // The child may have joined another tree.
-            role.collector.lose(now, slot);
+
+    // The most recently active members are the most likely to reply.
+    let mut others: Vec<(Time, &Contact)> = roster
+        .iter()
+        .filter(|(_, other)| other.id() != member && other.id() != ctx.id())
+        .filter_map(|(slot, other)| Some((role.children.get(slot)?.last_received, &other.contact)))
+        .filter(|(received, _)| now.since(*received) <= config::GAP_MAX)
+        .collect();
+    others.sort_by_key(|(received, _)| Reverse(*received));
+    others.truncate(2 * WITNESSES);
+    let (chosen, _) = others.partial_shuffle(&mut ctx.rng, WITNESSES);
+    let witnesses: Vec<Contact> = chosen.iter().map(|(_, other)| (*other).clone()).collect();
+
+    let about = entry.contact.clone();
+    for witness in witnesses {
+        let purpose = IndirectPingPurpose::Member(member);
+        requests.ping_indirectly(ctx, now, &witness, about.clone(), purpose);
+    }
+}
+
+/// Handles a node's list of its clusters, which came directly or through a witness. It counts even
+/// after its ping has expired, because a stalled member answers all pings when it resumes.
+pub(crate) fn on_clusters_listed(
+    ctx: &mut Ctx,
+    now: Time,
+    member: NodeId,
+    clusters: &ClusterTags,
+    renewal: Renewal,
+) {
+    // The member may have missed a change of the cluster's name or agent.
+    let mut is_behind = false;
+    for &tag in &clusters.0 {
+        is_behind |= roster::forward_member(ctx, now, member, tag);
+    }
+
+    let roles = ctx.tree.roles.iter();
+    let entries = roles.filter_map(|(&level, role)| Some((level, role.view.roster.find(member)?)));
+    for (level, slot) in entries.collect::<Vec<_>>() {
+        let role = &ctx.tree.roles[&level];
+        let lease = role.children.get(slot).map(|child| child.lease);
+        if clusters.0.contains(&role.view.cluster.tag()) {
+            renew(ctx, now, level, slot, renewal);
+        } else if is_behind && lease.is_some_and(|lease| lease.renewal == Renewal::Inherited) {
+            // It has not crashed with the old agent, and gets one full term to follow.
+            renew(ctx, now, level, slot, Renewal::Direct);
+        } else if level == 1 && !is_behind && !clusters.0.is_empty() {
+            // Above level 1, the entry belongs to the child cluster, whose deputies may claim it.
+            release(ctx, now, slot);
         }
-        roster::remove_member(ctx, now, level, slot);
     }
-}
-
-/// Evicts a member that failed both direct and indirect pings, once its silence timeout has
-/// expired.
-fn try_evict(ctx: &mut Ctx, now: Time, level: u8, slot: u8) {
-    let silences = ctx.config.silences(level);
-    let Some(role) = ctx.tree.roles.get_mut(&level) else {
-        return;
-    };
-    let Some(child) = role.children.get_mut(slot) else {
-        return;
-    };
-    let suspicion = child.suspicion;
-    if !suspicion.is_some_and(|suspicion| suspicion.unanswered && suspicion.confirmed) {
-        return;
-    }
-    let until = child.last_alive() + ctx.health.stretch(child.timeout(silences));
-    if now < until {
-        ctx.timers.set_earliest(Timer::MemberSilence(level), until);
-        return;
-    }
-    if std::mem::take(&mut child.second_chance) {
-        // It was recently alive without heartbeats and may have stalled during this suspicion,
-        // so it gets a second one.
-        child.suspicion = None;
-        child.last_received = now;
-        return;
-    }
-    role.collector.lose(now, slot);
-    if let Some(entry) = role.view.roster.get(slot).filter(|_| level == 1) {
-        role.evicted.insert(entry.id());
-    }
-    let evicted = roster::remove_member(ctx, now, level, slot);
-    if let Some(entry) = evicted.filter(|_| ctx.tree.is_root(level)) {
-        // It may be alive beyond a partition, in a tree that only this node can find.
-        ctx.add_seed(entry.contact);
-    }
-}
-
-/// Advances all suspicions and pings late members.
-pub(crate) fn on_silence_timer(ctx: &mut Ctx, requests: &mut Requests, now: Time, level: u8) {
-    let role = ctx.tree.roles.get(&level);
-    let children = role.into_iter().flat_map(|role| role.children.iter());
-    let pending = children.filter(|(_, child)| child.suspicion.is_some());
-    let pending: Vec<u8> = pending.map(|(slot, _)| slot).collect();
-    for slot in pending {
-        try_evict(ctx, now, level, slot);
-    }
-    ping_late_members(ctx, requests, now, level);
 }
 
 /// Whether all members have sent a recent heartbeat.
@@ -291,4 +146,56 @@ pub(super) fn all_members_active(ctx: &Ctx, now: Time, level: u8) -> bool {
         let mut children = role.children.values().iter();
         children.all(|child| child.seq > 0 && now.since(child.last_received) <= config::GAP_MAX)
     })
+}
+
+fn renew(ctx: &mut Ctx, now: Time, level: u8, slot: u8, renewal: Renewal) {
+    let role = ctx.tree.roles.get_mut(&level);
+    let Some(child) = role.and_then(|role| role.children.get_mut(slot)) else {
+        return;
+    };
+
+    if child.lease.is_ending(now, &ctx.config, &ctx.health, level) {
+        ctx.health.on_refuted();
+    }
+    child.lease.renew(now, renewal);
+}
+
+/// Removes a node that is in another cell shortly before its lease ends, so that it does not count
+/// as missing.
+fn release(ctx: &mut Ctx, now: Time, slot: u8) {
+    let Some(role) = ctx.tree.roles.get_mut(&1) else {
+        return;
+    };
+    let Some(child) = role.children.get(slot) else {
+        return;
+    };
+
+    // It may be on its way here, until it has had time to find its old agent silent.
+    let lease = &child.lease;
+    if now.since(lease.renewed) > config::AGENT_SILENCE
+        || lease.is_ending(now, &ctx.config, &ctx.health, 1)
+    {
+        role.collector.depart(now, slot);
+        roster::remove_member(ctx, now, 1, slot);
+    }
+}
+
+fn evict(ctx: &mut Ctx, now: Time, level: u8, slot: u8) {
+    let Some(role) = ctx.tree.roles.get_mut(&level) else {
+        return;
+    };
+
+    role.collector.lose(now, slot);
+    if level == 1
+        && let Some(entry) = role.view.roster.get(slot)
+    {
+        role.evicted.insert(entry.id());
+    }
+
+    if let Some(entry) = roster::remove_member(ctx, now, level, slot)
+        && ctx.tree.is_root(level)
+    {
+        // It may be alive beyond a partition, in a tree that only this node can find.
+        ctx.add_seed(entry.contact);
+    }
 }

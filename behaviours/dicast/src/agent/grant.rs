@@ -43,21 +43,24 @@ pub(crate) fn on_claim(ctx: &mut Ctx, now: Time, from: NodeId, claim: RoleClaim)
     }
     let child = role.children.get(slot);
     let unacknowledged = child.is_none_or(|child| child.seq == 0);
-    let timeout = if unacknowledged {
+    let is_silent_for = |time| child.is_none_or(|child| now.since(child.last_received) > time);
+    let timeout = config::HEARTBEAT * config::MISSED_MAX;
+    let silent = is_silent_for(timeout);
+    let is_early = if unacknowledged {
         // Children send a heartbeat as soon as they learn of a new parent.
-        config::HEARTBEAT / 2
+        !is_silent_for(config::HEARTBEAT / 2)
     } else {
-        config::HEARTBEAT * config::MISSED_MAX
+        // A deputy that has missed a join would drop that member. Other deputies go first.
+        silent && level == 2 && claim.entry.size < entry.size && !is_silent_for(2 * timeout)
     };
-    let silent = child.is_none_or(|child| now.since(child.last_received) > timeout);
-    if unacknowledged && !silent && !claim.voluntary {
-        // It is too early to judge the agent, and the claim will be repeated.
+    if is_early && !claim.voluntary {
+        // A refusal would vouch for the agent. The claim will be repeated.
         return;
     }
     let valid = if claim.voluntary {
         from == agent.id
     } else {
-        silent
+        silent || unacknowledged
     };
     // An unfit member may replace only an unfit agent. An agent that transfers its role has
     // already checked for fit members.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use opus_core::{NodeId, Time};
 
-use super::{eviction, fitness, grant, maintenance, roster};
+use super::{fitness, grant, maintenance, roster};
 use crate::{
     Message,
     aggregate::Snapshot,
@@ -16,7 +16,10 @@ use crate::{
     label::MemberFlags,
     membership::relocation::Relocation,
     requests::Requests,
-    tree::{Forwarding, role::MemberState},
+    tree::{
+        Forwarding,
+        role::{MemberState, Renewal},
+    },
     values::{key_sync, push, report, snapshot},
     wire::{AgentHeartbeat, Fenced, Heartbeat},
 };
@@ -25,7 +28,7 @@ use crate::{
 const KEY_TABLE_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) fn on_heartbeat(ctx: &mut Ctx, now: Time, from: NodeId, heartbeat: &Heartbeat) {
-    let Some(level) = ctx.tree.role_of_tag(heartbeat.tag) else {
+    let Some(level) = ctx.tree.role_of_tag(heartbeat.tag, from) else {
         forward_heartbeat(ctx, now, from, heartbeat.tag, heartbeat.slot);
         return;
     };
@@ -37,7 +40,7 @@ pub(crate) fn on_heartbeat(ctx: &mut Ctx, now: Time, from: NodeId, heartbeat: &H
         // The sender has another slot since a merge, or is not a member.
         match role.view.roster.find(from) {
             Some(slot) => roster::send_welcome(ctx, now, level, slot),
-            None => ctx.send(now, from, Message::NotMember(heartbeat.tag)),
+            None => refuse_heartbeat(ctx, now, from, heartbeat),
         }
         return;
     };
@@ -67,9 +70,7 @@ pub(crate) fn on_heartbeat(ctx: &mut Ctx, now: Time, from: NodeId, heartbeat: &H
     };
     child.last_received = now;
     child.seq = heartbeat.seq;
-    child.suspicion = None;
-    child.pongs_without_heartbeat = 0;
-    child.second_chance = false;
+    child.lease.renew(now, Renewal::Direct);
     let delivery = &mut child.delivery;
     let transit = delivery.send_times.transit(
         now,
@@ -90,6 +91,29 @@ pub(crate) fn on_heartbeat(ctx: &mut Ctx, now: Time, from: NodeId, heartbeat: &H
         roster::on_entry_changed(ctx, now, level, heartbeat.slot);
     }
     on_values(ctx, now, from, level, heartbeat, transit, is_current);
+}
+
+/// Answers a node that is not a member. A replaced agent learns its successor, or it would keep
+/// its cluster under a new name.
+fn refuse_heartbeat(ctx: &mut Ctx, now: Time, to: NodeId, heartbeat: &Heartbeat) {
+    let replaced = heartbeat.child.and_then(|old| {
+        let (level, slot) = ctx.tree.child_of(old)?;
+        let role = ctx.tree.roles.get(&level)?;
+        let entry = role.view.roster.get(slot)?;
+        let fenced = Fenced {
+            old,
+            cluster: entry.child().filter(|cluster| *cluster != old)?,
+            agent: entry.contact.clone(),
+        };
+        Some((fenced, role.children.get(slot)?.seq > 0))
+    });
+
+    match replaced {
+        Some((fenced, true)) => ctx.send(now, to, Message::Fenced(fenced)),
+        // A successor without a heartbeat may never take the role, and would refuse the members.
+        Some((_, false)) => {}
+        None => ctx.send(now, to, Message::NotMember(heartbeat.tag)),
+    }
 }
 
 /// Answers a heartbeat for an outdated cluster tag with the cluster's successor.
@@ -132,7 +156,6 @@ pub(crate) fn on_role_tick(
 ) {
     push::refresh_values(ctx, now, level);
     send_round(ctx, now, level);
-    eviction::check_members(ctx, requests, now, level);
     fitness::test_reachability(ctx, requests, now, level);
     maintenance::start_due_change(ctx, relocation, colocation, now, level);
 }

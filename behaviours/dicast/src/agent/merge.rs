@@ -87,6 +87,7 @@ pub(crate) fn merge_into(ctx: &mut Ctx, now: Time, level: u8, into: &Contact) {
     role.phase = Phase::Merging { into: into.clone() };
     role.paused_until = until;
     let view = role.view.clone();
+    let silences = role.silences(now);
     let adjustments = adjustments_for_merge(ctx, now, level);
     let missing = missing_without_slot(ctx, now, level);
     ctx.timers.set(Timer::Change(level), until);
@@ -94,6 +95,7 @@ pub(crate) fn merge_into(ctx: &mut Ctx, now: Time, level: u8, into: &Contact) {
         view,
         missing,
         adjustments,
+        silences,
     };
     ctx.send_to(now, into, Message::Merge(merge));
 }
@@ -218,6 +220,7 @@ fn finish_absorb(ctx: &mut Ctx, now: Time, level: u8, next: ClusterRef) {
         view: other,
         missing,
         adjustments,
+        silences,
     } = *other;
     let apart = may_overlap(ctx, now, level);
     inherit_missing(ctx, now, level, &other, missing);
@@ -235,6 +238,9 @@ fn finish_absorb(ctx: &mut Ctx, now: Time, level: u8, next: ClusterRef) {
         let new = again.or_else(|| role.view.roster.add_sparing(entry.clone(), is_reserved));
         if let Some(new) = new {
             role.children.insert(new, MemberState::new(now));
+            if again.is_none() {
+                role.continue_lease(now, new, &silences, slot);
+            }
             slot_map.push((slot, new));
             added.extend(again.is_none().then_some((slot, new)));
         }

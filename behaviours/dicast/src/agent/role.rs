@@ -32,6 +32,8 @@ pub(crate) fn start(
     let level = view.level;
     let role = AgentRole::new(now, view, up, &ctx.keys, now + config::HEARTBEAT);
     ctx.tree.roles.insert(level, Box::new(role));
+    ctx.timers
+        .set(Timer::MemberSilence(level), now + config::HEARTBEAT);
     ctx.tree.searches.remove(&(level + 1));
     // A pending relocation would take this node away from its members.
     relocation.forget();

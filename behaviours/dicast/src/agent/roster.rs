@@ -8,7 +8,7 @@ use crate::{
     cluster::MemberEntry,
     collector::DOUBLE_JOINED,
     ctx::Ctx,
-    tree::role::MemberState,
+    tree::role::{MemberState, Renewal},
     wire::{EntryUpdate, Fenced, Leave, ViewDelta, ViewDigest, Welcome},
 };
 
@@ -78,7 +78,7 @@ pub(super) fn replace_entry(ctx: &mut Ctx, now: Time, level: u8, slot: u8, entry
         return;
     };
     child.last_received = now;
-    child.suspicion = None;
+    child.lease.renew(now, Renewal::Direct);
     if !same {
         child.seq = 0;
         on_entry_changed(ctx, now, level, slot);
@@ -147,7 +147,7 @@ pub(crate) fn welcome_for(ctx: &Ctx, level: u8, slot: u8) -> Option<Welcome> {
 
 pub(crate) fn on_leave(ctx: &mut Ctx, now: Time, from: NodeId, leave: Leave) {
     let slot = leave.slot;
-    let known = ctx.tree.role_of_tag(leave.tag);
+    let known = ctx.tree.role_of_tag(leave.tag, from);
     let Some(level) = known.or_else(|| ctx.tree.role_of_former_tag(now, leave.tag)) else {
         return;
     };
@@ -167,7 +167,7 @@ pub(crate) fn on_leave(ctx: &mut Ctx, now: Time, from: NodeId, leave: Leave) {
 }
 
 pub(crate) fn on_get_view(ctx: &mut Ctx, now: Time, from: NodeId, tag: u16) {
-    let Some(level) = ctx.tree.role_of_tag(tag) else {
+    let Some(level) = ctx.tree.role_of_tag(tag, from) else {
         if !forward_member(ctx, now, from, tag) {
             ctx.send(now, from, Message::NotMember(tag));
         }
@@ -182,7 +182,7 @@ pub(crate) fn on_get_view(ctx: &mut Ctx, now: Time, from: NodeId, tag: u16) {
 pub(crate) fn on_get_path(ctx: &mut Ctx, now: Time, from: NodeId, tag: u16) {
     let role = ctx
         .tree
-        .role_of_tag(tag)
+        .role_of_tag(tag, from)
         .and_then(|level| ctx.tree.roles.get(&level));
     let answer = match role.filter(|role| role.view.roster.find(from).is_some()) {
         Some(role) => Message::Path((tag, role.path())),
@@ -193,7 +193,7 @@ pub(crate) fn on_get_path(ctx: &mut Ctx, now: Time, from: NodeId, tag: u16) {
 
 /// Answers a member's view digests with a delta.
 pub(crate) fn on_view_digest(ctx: &mut Ctx, now: Time, from: NodeId, digest: &ViewDigest) {
-    let level = ctx.tree.role_of_tag(digest.tag);
+    let level = ctx.tree.role_of_tag(digest.tag, from);
     let role = level.and_then(|level| ctx.tree.roles.get(&level));
     let occupied = role.and_then(|role| Some((role, role.view.roster.find(from)?)));
     let answer = match occupied {
@@ -207,7 +207,7 @@ pub(crate) fn on_view_digest(ctx: &mut Ctx, now: Time, from: NodeId, digest: &Vi
 
 /// Sends the current name and epoch to a member that uses an earlier one. Returns false if `to`
 /// is not a member.
-fn forward_member(ctx: &mut Ctx, now: Time, to: NodeId, tag: u16) -> bool {
+pub(super) fn forward_member(ctx: &mut Ctx, now: Time, to: NodeId, tag: u16) -> bool {
     let forwarding = ctx.tree.forwardings.iter().rfind(|forwarding| {
         let ours = ctx.tree.roles.values().any(|role| {
             role.view.cluster == forwarding.cluster && role.view.roster.find(to).is_some()

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use opus_core::{ClusterRef, Contact, LEVELS_MAX, NodeId, Time, pack::Few};
 use opus_model::OptionalPosition;
 
-use super::{role, roster, transfer};
+use super::{fitness, role, roster, transfer};
 use crate::{
     Message,
     cluster::{EntryStatus, MemberEntry, Roster, View},
@@ -103,7 +103,7 @@ pub(crate) fn on_split_delays(
     from: NodeId,
     answer: &SplitDelays,
 ) {
-    let Some(level) = ctx.tree.role_of_tag(answer.tag) else {
+    let Some(level) = ctx.tree.role_of_tag(answer.tag, from) else {
         return;
     };
     let Some(role) = ctx.tree.roles.get_mut(&level) else {
@@ -131,8 +131,14 @@ pub(super) fn divide(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, leve
     let Phase::Measuring { poles, sides } = &role.phase else {
         return;
     };
+    // The second fit member may have left while the members measured.
+    if !fitness::may_split(ctx, level) {
+        role::abort_change(ctx, now, level);
+        return;
+    }
+
     let roster = &role.view.roster;
-    let away = super::fitness::homes_to_split_off(ctx, level)
+    let away = fitness::homes_to_split_off(ctx, level)
         .unwrap_or_else(|| leaving(roster, *poles, sides, size_min, me, ctx.me.place));
     split_off(ctx, relocation, now, level, away);
 }

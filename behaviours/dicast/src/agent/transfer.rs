@@ -130,6 +130,7 @@ pub(super) fn build_transfer(
         up,
         far: remote_contacts(ctx),
         adjustments,
+        silences: role.silences(now),
         missing,
         double,
         barred: ctx.barred.to_wire(),
@@ -222,6 +223,9 @@ pub(crate) fn on_role_transfer(
             role.collector
                 .apply_adjustments(now, &transfer.adjustments.0);
             role.transferred = all_members;
+            for &(slot, _) in &transfer.silences.0 {
+                role.continue_lease(now, slot, &transfer.silences, slot);
+            }
         }
     }
     let confirmed = Fenced {
@@ -247,6 +251,20 @@ pub(crate) fn on_transfer_confirmed(
     if let Some((&level, _)) = given {
         finish_transfer(ctx, relocation, now, level);
     }
+}
+
+/// Whether `fenced` only reflects a transfer that this node has yet to complete. The parent fences
+/// its heartbeats from the moment of the grant, which may arrive later.
+pub(crate) fn is_passing_role(ctx: &Ctx, fenced: &Fenced) -> bool {
+    let mut roles = ctx.tree.roles.values();
+    let Some(role) = roles.find(|role| role.view.cluster == fenced.old) else {
+        return false;
+    };
+
+    if let Phase::AwaitingEpoch(EpochRequest::Transfer { to }) = &role.phase {
+        return to.id() == fenced.agent.id;
+    }
+    matches!(role.phase, Phase::Transferring)
 }
 
 fn finish_transfer(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, level: u8) {

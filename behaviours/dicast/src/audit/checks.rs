@@ -165,7 +165,9 @@ impl Audits {
             .filter(|(slot, entry)| entry.id() != agent && asked & slot_bit(*slot) == 0);
         let (mut near, mut far) = (Vec::new(), Vec::new());
         for (slot, entry) in others {
-            let connected = ctx.links.is_connected(entry.id());
+            // A discrepancy is checked against a fair sample. Members that misreport their own
+            // values accuse the agent, and so are connected to all deputies.
+            let connected = asked == 0 && ctx.links.is_connected(entry.id());
             if connected { &mut near } else { &mut far }.push(slot);
         }
         let hinted = std::mem::take(&mut self.ask_members);

@@ -7,18 +7,17 @@
 
 use std::time::Duration;
 
-use opus_core::Time;
+use opus_core::{Backoff, Time};
 use rand::RngExt;
 
-use crate::{
-    DirectoryName, Event, config,
-    ctx::Ctx,
-    timer::{JITTER, doubled},
-};
+use crate::{DirectoryName, Event, config, ctx::Ctx, timer::JITTER};
 
 /// Range of the delay before a new root's first query, as a fraction of the announcement interval.
 /// It keeps the parts of a split tree from querying together.
 const FIRST_QUERY_DELAY: (f64, f64) = (0.1, 0.5);
+
+/// Interval between a root's queries, before jitter.
+const INTERVAL: Backoff = Backoff::new(config::ANNOUNCE_INTERVAL, config::PUBLISH_INTERVAL);
 
 /// Delay between a root's query and its publication. Any tree found replies within this time.
 const PUBLISH_DELAY: Duration = Duration::from_secs(5);
@@ -58,7 +57,7 @@ impl RootPublisher {
                     self.query_at = Some(now + config::QUERY_INTERVAL);
                     return;
                 }
-                let pause = self.next_interval();
+                let pause = INTERVAL.nth(self.queries);
                 self.queries = self.queries.saturating_add(1);
                 self.publish_at = Some(now + PUBLISH_DELAY);
                 pause.mul_f64(ctx.rng.random_range(JITTER.0..JITTER.1))
@@ -71,15 +70,6 @@ impl RootPublisher {
             }
         };
         self.query_at = Some(now + pause);
-    }
-
-    /// Returns the interval until the next query, before jitter.
-    fn next_interval(&self) -> Duration {
-        doubled(
-            config::ANNOUNCE_INTERVAL,
-            self.queries,
-            config::PUBLISH_INTERVAL,
-        )
     }
 }
 

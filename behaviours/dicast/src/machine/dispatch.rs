@@ -110,7 +110,7 @@ impl Dicast {
             Message::Heartbeat(heartbeat) => heartbeat::on_heartbeat(ctx, now, from, &heartbeat),
             Message::AgentHeartbeat(heartbeat) => self.on_agent_heartbeat(now, from, &heartbeat),
             Message::Ping(nonce) => report::on_ping(ctx, now, from, nonce),
-            Message::Pong(nonce) => self.on_pong(now, from, nonce),
+            Message::Pong(pong) => self.on_pong(now, from, pong),
             Message::IndirectPing(request) => requests.serve_indirect_ping(ctx, now, from, request),
             Message::PingResult(result) => self.on_ping_result(now, from, &result),
             Message::Join(join) => admit::on_join(ctx, now, from, &join),
@@ -132,9 +132,7 @@ impl Dicast {
                 takeover::on_grant(ctx, relocation, &self.audits, now, from, grant);
             }
             Message::Fenced(fenced) => updates::on_fenced(ctx, relocation, now, from, &fenced),
-            Message::Takeover(takeover) => {
-                updates::on_takeover(ctx, &mut self.offers, now, from, takeover);
-            }
+            Message::Takeover(takeover) => updates::on_takeover(ctx, now, from, takeover),
             Message::Reshape(reshape) => grant::on_reshape(ctx, now, from, reshape),
             Message::Reshaped(reshaped) => {
                 merge::on_reshaped(ctx, relocation, now, from, &reshaped);
@@ -216,7 +214,7 @@ impl Dicast {
             Timer::AgentSilence(level) => {
                 takeover::check_agent(ctx, requests, relocation, now, level);
             }
-            Timer::MemberSilence(level) => eviction::on_silence_timer(ctx, requests, now, level),
+            Timer::MemberSilence(level) => eviction::check_leases(ctx, requests, now, level),
             Timer::Takeover(level) => takeover::on_claim_due(ctx, requests, relocation, now, level),
             Timer::Change(level) => maintenance::on_change_due(ctx, relocation, now, level),
             Timer::RoleTransfer(level) => {
@@ -243,7 +241,6 @@ impl Dicast {
         } = self;
 
         ctx.links.sweep(now);
-        relocation.repeat_leave(ctx, now);
         for level in ctx.tree.membership_levels() {
             report::on_heartbeat_tick(ctx, now, level);
             takeover::check_agent(ctx, requests, relocation, now, level);

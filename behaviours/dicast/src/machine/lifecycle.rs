@@ -187,9 +187,7 @@ impl Dicast {
             role.up.iter_mut().for_each(excuse_agent);
             for child in role.children.values_mut() {
                 later(&mut child.last_received);
-                if let Some(suspicion) = &mut child.suspicion {
-                    later(&mut suspicion.began);
-                }
+                later(&mut child.lease.renewed);
             }
         }
         let read = now + config::PING_INTERVAL;

@@ -25,7 +25,6 @@ impl Dicast {
                 ctx.links.prefetch();
                 ctx.keys.prefetch();
                 ctx.values.prefetch();
-                self.relocation.prefetch();
             }
             (1, Upcoming::Message(message)) => {
                 ctx.timers.prefetch();

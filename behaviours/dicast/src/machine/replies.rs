@@ -7,10 +7,12 @@ use opus_core::{NodeId, Time};
 use crate::{
     Dicast, Message,
     agent::{eviction, fitness, merge},
+    config,
     membership::{join, search, takeover, updates},
     requests::{IndirectPingPurpose, Measurement, MeasurementPurpose, PingPurpose},
     timer::Timer,
-    wire::{AgentHeartbeat, PingResult, Redirect, SplitDelays, Welcome},
+    tree::role::Renewal,
+    wire::{AgentHeartbeat, PingResult, Pong, Redirect, SplitDelays, Welcome},
 };
 
 impl Dicast {
@@ -25,12 +27,11 @@ impl Dicast {
             if heartbeat.snapshot.is_some() && level == 1 {
                 self.audits.on_snapshot(&mut self.ctx, now);
             }
-        } else if let Some(leave) = self.relocation.leave_for(from, heartbeat.tag) {
-            // The sender has missed this node's departure.
-            self.ctx.send(now, from, Message::Leave(leave));
-        } else {
-            self.offers
-                .query_unknown_agent(&mut self.ctx, now, from, heartbeat.tag);
+        } else if now.since(self.ctx.tree.queried_at) >= config::HEARTBEAT {
+            // An unknown agent lists this node. Its view repairs any lost message of a split, merge
+            // or takeover.
+            self.ctx.tree.queried_at = now;
+            self.ctx.send(now, from, Message::GetView(heartbeat.tag));
         }
     }
 
@@ -80,10 +81,8 @@ impl Dicast {
                 self.update_own_entry(now, level);
             }
         } else if !sought {
-            // The sender leads to a tree, possibly another one.
-            self.ctx.add_seed(welcome.view.agent.clone());
-            self.offers
-                .decline(&mut self.ctx, now, from, (cluster, welcome.slot));
+            // The entry expires by itself. The sender leads to a tree, possibly another one.
+            self.ctx.add_seed(welcome.view.agent);
         }
     }
 
@@ -179,19 +178,18 @@ impl Dicast {
         }
     }
 
-    pub(super) fn on_pong(&mut self, now: Time, from: NodeId, nonce: u64) {
-        match self.requests.finish_ping(&mut self.ctx, from, nonce) {
-            None => eviction::on_late_pong(&mut self.ctx, now, from),
+    pub(super) fn on_pong(&mut self, now: Time, from: NodeId, pong: Pong) {
+        eviction::on_clusters_listed(&mut self.ctx, now, from, &pong.clusters, Renewal::Direct);
+        match self.requests.finish_ping(&mut self.ctx, from, pong.nonce) {
             Some(PingPurpose::Agent(level)) => {
                 takeover::on_agent_alive(&mut self.ctx, now, level, from);
             }
-            Some(PingPurpose::Member(level, slot)) => {
-                eviction::on_member_alive(&mut self.ctx, now, level, slot, true);
-            }
             Some(PingPurpose::Indirect { asker, nonce }) => {
-                let result = PingResult { nonce, alive: true };
+                let clusters = Some(pong.clusters);
+                let result = PingResult { nonce, clusters };
                 self.ctx.send(now, asker, Message::PingResult(result));
             }
+            Some(PingPurpose::Member(..)) | None => {}
         }
     }
 
@@ -200,13 +198,13 @@ impl Dicast {
             PingPurpose::Agent(level) => {
                 takeover::on_agent_silent(&mut self.ctx, &mut self.relocation, now, level);
             }
-            PingPurpose::Member(level, slot) => {
-                eviction::on_member_silent(&mut self.ctx, &mut self.requests, now, level, slot);
+            PingPurpose::Member(level, member) => {
+                eviction::ask_witnesses(&mut self.ctx, &mut self.requests, now, level, member);
             }
             PingPurpose::Indirect { asker, nonce } => {
                 let result = PingResult {
                     nonce,
-                    alive: false,
+                    clusters: None,
                 };
                 self.ctx.send(now, asker, Message::PingResult(result));
             }
@@ -228,16 +226,15 @@ impl Dicast {
                     relocation,
                     now,
                     level,
-                    Some(result.alive),
+                    Some(result.clusters.is_some()),
                 );
             }
-            Some(IndirectPingPurpose::Member(level, slot)) if result.alive => {
-                eviction::on_member_alive(ctx, now, level, slot, false);
+            Some(IndirectPingPurpose::Member(member)) => {
+                if let Some(clusters) = &result.clusters {
+                    eviction::on_clusters_listed(ctx, now, member, clusters, Renewal::Witnessed);
+                }
             }
-            Some(IndirectPingPurpose::Member(level, slot)) => {
-                eviction::confirm_silence(ctx, now, level, slot);
-            }
-            Some(IndirectPingPurpose::Deputy(level)) if result.alive => {
+            Some(IndirectPingPurpose::Deputy(level)) if result.clusters.is_some() => {
                 fitness::on_deputy_reached(ctx, level);
             }
             Some(IndirectPingPurpose::Deputy(_)) | None => {}
@@ -255,10 +252,7 @@ impl Dicast {
             Some(IndirectPingPurpose::Agent(level)) => {
                 takeover::on_confirmation(ctx, requests, relocation, now, level, None);
             }
-            Some(IndirectPingPurpose::Member(level, slot)) => {
-                eviction::retry_indirect_ping(ctx, requests, now, level, slot);
-            }
-            Some(IndirectPingPurpose::Deputy(_)) | None => {}
+            Some(IndirectPingPurpose::Member(_) | IndirectPingPurpose::Deputy(_)) | None => {}
         }
     }
 

@@ -9,6 +9,7 @@ mod homes;
 mod hostile;
 mod internet;
 mod labels;
+mod leases;
 mod lifecycle;
 mod neighbours;
 mod orphans;
@@ -23,7 +24,18 @@ mod world;
 
 use std::time::Duration;
 
-use self::world::World;
+use opus_core::NodeId;
+
+use self::world::{World, members_but};
+use crate::{Message, cluster::View};
+
+/// Returns the agent and view of a cell that can spare a member, and whose members lead no parent.
+fn cell_below_root(world: &World) -> (NodeId, View) {
+    world.cluster_where(|_, view| {
+        let leads_above = |id| world.machine(id).agent_views().any(|view| view.level > 1);
+        view.roster.len() > 4 && !view.roster.iter().any(|(_, entry)| leads_above(entry.id()))
+    })
+}
 
 #[test]
 fn nodes_form_one_tree_within_bounds() {
@@ -95,6 +107,66 @@ fn partitioned_trees_merge_after_healing() {
         world.run(30);
         world.assert_one_tree_within(120);
     }
+}
+
+#[test]
+fn replaced_agent_steps_down_without_the_notice_of_its_successor() {
+    let mut world = World::new(40, 4, 2).settled();
+    let (agent, view) = cell_below_root(&world);
+    world
+        .net
+        .lose_if(move |_, from, to, _| from == agent || to == agent);
+    world.run(5);
+    let parent = world.parent_of(world.agent_of(members_but(&view, agent)[0]).unwrap());
+
+    world
+        .net
+        .lose_if(move |_, from, to, _| to == agent && Some(from) != parent);
+    world.run_for(Duration::from_millis(1_200));
+
+    assert_eq!(world.machine(agent).agent_views().count(), 0);
+}
+
+#[test]
+fn colliding_tags_select_the_role_that_lists_the_sender() {
+    let world = World::new(40, 4, 2).settled();
+    let (agent, view) = cell_below_root(&world);
+    let mut tree = world.machine(agent).ctx.tree.clone();
+    let mut above = world
+        .machine(world.root())
+        .ctx
+        .tree
+        .roles
+        .last_key_value()
+        .unwrap()
+        .1
+        .clone();
+    above.view.cluster = view.cluster;
+    let child = members_but(&above.view, agent)[0];
+    tree.roles.insert(2, above);
+
+    let tag = view.cluster.tag();
+    assert_eq!(tree.role_of_tag(tag, child), Some(2));
+    assert_eq!(tree.role_of_tag(tag, members_but(&view, agent)[0]), Some(1));
+}
+
+/// The parent refuses the old agent's heartbeats as soon as it has granted the transfer.
+#[test]
+fn role_transfer_survives_a_late_grant() {
+    let mut world = World::new(40, 4, 2).settled();
+    let (agent, view) = cell_below_root(&world);
+    world
+        .net
+        .lose_if(|_, _, _, message| matches!(message, Message::Grant(_)));
+
+    world.leave(agent.index());
+    world.run_for(Duration::from_millis(1_200));
+    world.heal();
+    world.run_for(Duration::from_millis(1_500));
+
+    world.assert_one_tree();
+    let mut agents = world.clusters().into_values().map(|(agent, _)| agent);
+    assert!(agents.any(|successor| view.roster.find(successor).is_some()));
 }
 
 #[test]

@@ -67,7 +67,6 @@ pub(crate) fn accept_membership(
             slot: before.slot,
             known: root(&before.path).is_some_and(|old| is_below(ctx, level, old)),
         };
-        relocation.note_left(before.view.agent.id, leave);
         ctx.send(now, before.view.agent.id, Message::Leave(leave));
     }
     report::send_heartbeat(ctx, now, level);

@@ -28,7 +28,7 @@ pub(crate) fn lose_membership(ctx: &mut Ctx, relocation: &mut Relocation, now: T
                 ctx.add_seed(contact);
             }
         }
-        relocation.reset();
+        *relocation = Relocation::default();
         ctx.timers.clear(Timer::Relocation);
         search::start_search(ctx, now, 1);
     }

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use opus_core::{Contact, NodeId, Time, cache::prefetch};
+use opus_core::{Contact, NodeId, Time};
 use opus_model::OptionalPosition;
 use rand::RngExt;
 
@@ -26,7 +26,7 @@ use crate::{
         membership::{AgentSuspicion, Membership},
         role::{AgentRole, Phase},
     },
-    wire::{Join, Leave, Redirect},
+    wire::{Join, Redirect},
 };
 
 /// A cluster is nearer only if the delay to its agent is at most this percentage of the current
@@ -56,9 +56,6 @@ const INTERVAL_JITTER: (f64, f64) = (0.5, 1.5);
 /// the clusters of a forming network by 3 %, but the count is inexact while clusters change.
 const MAY_CAUSE_MERGE_FOR: Duration = Duration::from_secs(30);
 
-/// Retransmissions of a leave message to the previous agent.
-const LEAVE_RETRANSMISSIONS: u8 = 2;
-
 /// The periodic search for a nearer cluster for this node, or a nearer parent for its cluster.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Relocation {
@@ -77,45 +74,9 @@ pub(crate) struct Relocation {
     /// Level of a cluster that must change its parent regardless of distance, because no sibling
     /// admits its members or more nodes of their label are elsewhere.
     forced: Option<u8>,
-    previous: Option<Box<PreviousMembership>>,
-}
-
-/// The membership that this node left last.
-#[derive(Clone, Copy, Debug)]
-struct PreviousMembership {
-    /// Agent of that cluster.
-    agent: NodeId,
-    /// The message sent to it.
-    leave: Leave,
-    /// Remaining retransmissions. An agent that misses them keeps counting a node that answers its
-    /// pings.
-    repeats: u8,
 }
 
 impl Relocation {
-    /// Starts over after this node lost its membership. A pending leave message is kept.
-    pub(crate) fn reset(&mut self) {
-        *self = Self {
-            previous: self.previous.take(),
-            ..Self::default()
-        };
-    }
-
-    /// Remembers a leave message for retransmission.
-    pub(crate) fn note_left(&mut self, agent: NodeId, leave: Leave) {
-        self.previous = Some(Box::new(PreviousMembership {
-            agent,
-            leave,
-            repeats: LEAVE_RETRANSMISSIONS,
-        }));
-    }
-
-    /// Returns the leave message for `agent` if this node last left its cluster with this tag.
-    pub(crate) fn leave_for(&self, agent: NodeId, tag: u16) -> Option<Leave> {
-        let left = self.previous.as_ref().filter(|left| left.agent == agent)?;
-        Some(left.leave).filter(|leave| leave.tag == tag)
-    }
-
     /// Returns the agent to which a join request is pending.
     #[cfg(test)]
     pub(crate) const fn candidate(&self) -> Option<NodeId> {
@@ -220,7 +181,7 @@ impl Relocation {
         if may_have_another_parent(ctx, 1) {
             self.wanted = Some(parent.id);
             self.forced = Some(1);
-            self.ask_to_move(ctx, now, parent, (2, 2));
+            Self::ask_to_move(ctx, now, parent, (2, 2));
         }
     }
 
@@ -260,7 +221,7 @@ impl Relocation {
         let is_forced = self.forced == Some(target - 1);
         if is_forced || here.is_known() && is_nearer(here.estimate_us(place), own_us) {
             self.wanted = Some(nearest.id);
-            self.ask_to_move(ctx, now, &nearest, (target, target));
+            Self::ask_to_move(ctx, now, &nearest, (target, target));
         }
     }
 
@@ -283,13 +244,11 @@ impl Relocation {
     ) {
         if peer.id != ctx.id() {
             self.asked = Some((peer.id, target, at));
-            self.ask_to_move(ctx, now, peer, (target, at));
+            Self::ask_to_move(ctx, now, peer, (target, at));
         }
     }
 
-    fn ask_to_move(&mut self, ctx: &mut Ctx, now: Time, peer: &Contact, (target, at): (u8, u8)) {
-        // The previous agent may admit this node again.
-        self.previous.take_if(|left| left.agent == peer.id);
+    fn ask_to_move(ctx: &mut Ctx, now: Time, peer: &Contact, (target, at): (u8, u8)) {
         let mut entry = match target {
             1 => Some(ctx.own_entry(now, None, 1)),
             _ => ctx.entry_of_role(now, target - 1),
@@ -429,7 +388,7 @@ impl Relocation {
     fn ask_nearest(&mut self, ctx: &mut Ctx, now: Time) {
         if let Some(nearest) = self.nearer.pop() {
             self.wanted = Some(nearest.id);
-            self.ask_to_move(ctx, now, &nearest, (1, 1));
+            Self::ask_to_move(ctx, now, &nearest, (1, 1));
         }
     }
 
@@ -443,20 +402,6 @@ impl Relocation {
             if self.wanted.is_none() {
                 self.extend_early_phase(ctx, now);
             }
-        }
-    }
-
-    /// Retransmits the leave message to the previous agent.
-    pub(crate) fn repeat_leave(&mut self, ctx: &mut Ctx, now: Time) {
-        let Some(left) = self.previous.as_mut().filter(|left| left.repeats > 0) else {
-            return;
-        };
-        let (agent, leave) = (left.agent, left.leave);
-        // The two clusters may have merged since.
-        let back = ctx.tree.leaf.as_ref().is_some_and(|leaf| leaf.knows(agent));
-        if !back && ctx.links.is_connected(agent) {
-            left.repeats -= 1;
-            ctx.send(now, agent, Message::Leave(leave));
         }
     }
 
@@ -474,12 +419,8 @@ impl Relocation {
         let free = ctx.tree.roles.is_empty() || self.wanted.is_none();
         if ours && from_agent && free && colocate.agent.id != from && may_follow(ctx) {
             self.wanted = Some(colocate.agent.id);
-            self.ask_to_move(ctx, now, &colocate.agent, (1, 1));
+            Self::ask_to_move(ctx, now, &colocate.agent, (1, 1));
         }
-    }
-
-    pub(crate) fn prefetch(&self) {
-        self.previous.as_deref().inspect(|left| prefetch(*left));
     }
 }
 

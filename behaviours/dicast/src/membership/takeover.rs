@@ -23,7 +23,10 @@ use crate::{
     ctx::Ctx,
     requests::{IndirectPingPurpose, PingPurpose, Requests},
     timer::Timer,
-    tree::membership::{AgentSuspicion, Membership},
+    tree::{
+        membership::{AgentSuspicion, Membership},
+        role::Renewal,
+    },
     wire::{Grant, Redirect, RoleClaim, Welcome},
 };
 
@@ -33,13 +36,15 @@ const WITNESSES: usize = 3;
 /// Number of claim intervals over which the claims of non-deputies are spread.
 const CLAIM_SPREAD: f64 = 5.0;
 
+/// Silence after which the members of a cell without a fit deputy leave it: two rounds of pings.
+const DISSOLVE_SILENCE: Duration = config::AGENT_SILENCE.saturating_add(config::HEARTBEAT);
+
 /// Handles failed pings of the agent at `level`.
 pub(crate) fn on_agent_silent(ctx: &mut Ctx, relocation: &mut Relocation, now: Time, level: u8) {
     let (succeeds, dissolves) = (
         fitness::may_succeed(ctx, level),
         fitness::dissolves(ctx, level),
     );
-    let evicted = ctx.config.liveness.member_silence;
     // A leaf with frequent messages from the agent suspects it later than the deputies do. Live
     // deputies would have claimed by then.
     let late = ctx.tree.membership(level).is_some_and(|membership| {
@@ -52,8 +57,7 @@ pub(crate) fn on_agent_silent(ctx: &mut Ctx, relocation: &mut Relocation, now: T
     if membership.suspicion != AgentSuspicion::Pinging {
         return;
     }
-    if dissolves && now.since(membership.last_received) >= evicted {
-        // Even a live agent has evicted this node by now.
+    if dissolves && now.since(membership.last_received) >= DISSOLVE_SILENCE {
         rejoin::lose_membership(ctx, relocation, now, level);
         return;
     }
@@ -115,12 +119,12 @@ pub(crate) fn on_claim_due(
 
 /// Claims the agent role at `level` from a contact in the parent cluster.
 fn send_claim(ctx: &mut Ctx, now: Time, level: u8, peer: &Contact) {
-    let Some(cluster) = ctx.tree.membership(level).map(|m| m.view.cluster) else {
+    let Some(view) = ctx.tree.membership(level).map(|m| &m.view) else {
         return;
     };
     let claim = RoleClaim {
-        cluster,
-        entry: ctx.own_entry(now, Some(cluster), 0),
+        cluster: view.cluster,
+        entry: ctx.own_entry(now, Some(view.cluster), view.roster.size()),
         voluntary: false,
     };
     ctx.timers
@@ -353,6 +357,11 @@ fn succeed(
     let orphaned = up.is_none() && !was_root;
     let uncertain = role::inherited_uncertainty(ctx, &view);
     role::take_over(ctx, relocation, now, old, view, up, uncertain);
+    if let Some(role) = ctx.tree.roles.get_mut(&level) {
+        for child in role.children.values_mut() {
+            child.lease.renewal = Renewal::Inherited;
+        }
+    }
     if orphaned {
         rejoin::on_parent_lost(ctx, now, level);
     }

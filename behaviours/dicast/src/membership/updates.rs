@@ -2,7 +2,7 @@
 
 use opus_core::{NodeId, Time, pack::Few};
 
-use super::{events, offers::Offers, rejoin, relocation::Relocation, search, takeover};
+use super::{events, rejoin, relocation::Relocation, search, takeover};
 use crate::{
     Message,
     agent::{role, transfer},
@@ -132,18 +132,8 @@ pub(crate) fn apply_view(
 
 /// Handles a new agent, or a new cluster name under the old one. The sender must be known in
 /// the cluster; an unknown agent is queried when its heartbeats arrive.
-pub(crate) fn on_takeover(
-    ctx: &mut Ctx,
-    offers: &mut Offers,
-    now: Time,
-    from: NodeId,
-    takeover: Takeover,
-) {
+pub(crate) fn on_takeover(ctx: &mut Ctx, now: Time, from: NodeId, takeover: Takeover) {
     let Some(level) = ctx.tree.level_of(takeover.old.id) else {
-        if ctx.tree.leaf.is_some() {
-            // Count this as the first offer; the agent's heartbeats will repeat it.
-            offers.is_offered_again(now, (takeover.cluster.id, takeover.slot));
-        }
         return;
     };
     let Some(membership) = ctx.tree.membership_mut(level) else {
@@ -203,6 +193,10 @@ pub(crate) fn on_fenced(
     fenced: &Fenced,
 ) {
     transfer::on_transfer_confirmed(ctx, relocation, now, from, fenced);
+    if transfer::is_passing_role(ctx, fenced) {
+        return;
+    }
+
     let mut roles = ctx.tree.roles.iter();
     let fenced_by = |role: &AgentRole| {
         let path_differs = role.up.as_ref().is_some_and(|up| up.knows(from));

@@ -8,9 +8,11 @@ use super::membership::Membership;
 use crate::{
     cluster::{MemberEntry, Path, View},
     collector::{Collector, Echo, SendTimes},
+    config::{Config, HEARTBEAT, SUSPICION_LEAD},
+    health::Health,
     keys::Keys,
     slot_map::SlotMap,
-    wire::Merge,
+    wire::{Merge, Silences},
 };
 
 /// Evicted members remembered per cluster. Overflow: the oldest is dropped.
@@ -85,6 +87,29 @@ impl AgentRole {
         }
     }
 
+    /// Takes over the lease that `old_slot` had under the previous agent, for the member in `slot`.
+    pub(crate) fn continue_lease(
+        &mut self,
+        now: Time,
+        slot: u8,
+        silences: &Silences,
+        old_slot: u8,
+    ) {
+        let late = silences.0.iter().find(|(late, _)| *late == old_slot);
+        if let Some(((_, silence), child)) = late.zip(self.children.get_mut(slot)) {
+            child.lease.renewed = Time::ZERO + now.since(Time::ZERO + *silence);
+        }
+    }
+
+    /// Lists the members that are late, for the agent that takes them over.
+    pub(crate) fn silences(&self, now: Time) -> Silences {
+        let children = self.children.iter();
+        let silences = children.map(|(slot, child)| (slot, now.since(child.lease.renewed)));
+        Few(silences
+            .filter(|(_, silence)| *silence > HEARTBEAT)
+            .collect())
+    }
+
     /// Whether `id` is the agent of an ancestor.
     pub(crate) fn leads_above(&self, id: NodeId) -> bool {
         self.up.as_ref().is_some_and(|up| {
@@ -142,15 +167,7 @@ pub(crate) struct MemberState {
     pub(crate) last_received: Time,
     /// Sequence number of its last heartbeat.
     pub(crate) seq: u32,
-    /// When it last answered a direct or indirect ping after a missed heartbeat, and when the last
-    /// such ping started.
-    pub(crate) reached: Time,
-    pub(crate) probed: Time,
-    pub(crate) suspicion: Option<MemberSuspicion>,
-    /// Direct pings that it answered under suspicion since its last heartbeat.
-    pub(crate) pongs_without_heartbeat: u8,
-    /// Whether it was found alive since its last heartbeat, and has not failed a suspicion since.
-    pub(crate) second_chance: bool,
+    pub(crate) lease: Lease,
     /// Whether this agent assigned the child cluster's name or epoch.
     pub(crate) named_here: bool,
     /// The child cluster's name and epoch before the last grant.
@@ -182,11 +199,7 @@ impl MemberState {
         Self {
             last_received: now,
             seq: 0,
-            reached: now,
-            probed: now,
-            suspicion: None,
-            pongs_without_heartbeat: 0,
-            second_chance: false,
+            lease: Lease::new(now),
             named_here: false,
             before: None,
             delivery: DeliveryState {
@@ -208,26 +221,57 @@ impl MemberState {
             dwell: now.since(self.last_received),
         }
     }
-
-    /// When it was last known to be alive.
-    pub(crate) fn last_alive(&self) -> Time {
-        self.last_received.max(self.reached)
-    }
-
-    /// Selects the eviction timeout, depending on whether it has sent a heartbeat yet.
-    pub(crate) const fn timeout(&self, (known, new): (Duration, Duration)) -> Duration {
-        if self.seq == 0 { new } else { known }
-    }
 }
 
-/// The suspicion against a silent member, which ends in acquittal or eviction.
+/// A member's right to its entry, which only the member renews.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Lease {
+    pub(crate) renewed: Time,
+    pub(crate) renewal: Renewal,
+    /// When the agent last asked for a renewal.
+    pub(crate) pinged: Time,
+}
+
+/// How a lease was last renewed, which determines its term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MemberSuspicion {
-    pub(crate) began: Time,
-    /// Whether the direct pings failed.
-    pub(crate) unanswered: bool,
-    /// Whether the indirect ping failed too.
-    pub(crate) confirmed: bool,
+pub(crate) enum Renewal {
+    /// By the member's own message.
+    Direct,
+    /// Through a witness. Such renewals are seconds apart, so the term is twice as long.
+    Witnessed,
+    /// Not since this agent replaced a silent one, with which the member may have crashed.
+    Inherited,
+}
+
+impl Lease {
+    const fn new(now: Time) -> Self {
+        Self {
+            renewed: now,
+            renewal: Renewal::Direct,
+            pinged: now,
+        }
+    }
+
+    pub(crate) const fn renew(&mut self, now: Time, renewal: Renewal) {
+        (self.renewed, self.renewal) = (now, renewal);
+    }
+
+    /// When the lease ends at `level`. An agent that runs late waits longer.
+    pub(crate) fn end(&self, config: &Config, health: &Health, level: u8) -> Time {
+        let liveness = &config.liveness;
+        let term = match (level, self.renewal) {
+            (1, Renewal::Inherited) => liveness.member_silence_new,
+            (1, Renewal::Direct | Renewal::Witnessed) => liveness.member_silence,
+            _ => liveness.cluster_silence,
+        };
+        let terms = 1 + u32::from(self.renewal == Renewal::Witnessed);
+        self.renewed + health.stretch(term.saturating_mul(terms))
+    }
+
+    /// Whether the lease is so near its end that the member is a suspect.
+    pub(crate) fn is_ending(&self, now: Time, config: &Config, health: &Health, level: u8) -> bool {
+        now + SUSPICION_LEAD > self.end(config, health, level)
+    }
 }
 
 /// The operation that an agent is performing on its cluster.

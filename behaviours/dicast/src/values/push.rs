@@ -385,7 +385,7 @@ fn forward(ctx: &mut Ctx, now: Time, level: u8) {
 }
 
 pub(crate) fn on_push_ack(ctx: &mut Ctx, now: Time, from: NodeId, ack: &PushAck) {
-    let Some(level) = ctx.tree.role_of_tag(ack.tag) else {
+    let Some(level) = ctx.tree.role_of_tag(ack.tag, from) else {
         return;
     };
     let Some(role) = ctx.tree.roles.get_mut(&level) else {

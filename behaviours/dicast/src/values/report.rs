@@ -16,7 +16,7 @@ use crate::{
     decide,
     label::MemberFlags,
     timer::Timer,
-    wire::Heartbeat,
+    wire::{Heartbeat, Pong},
 };
 
 /// Time for which an agent batches changes of eager keys, and of other exact keys. Approximate keys
@@ -109,7 +109,8 @@ pub(crate) fn on_ping(ctx: &mut Ctx, now: Time, from: NodeId, nonce: u64) {
     {
         leaf.uplink.on_agent_ping();
     }
-    ctx.send(now, from, Message::Pong(nonce));
+    let clusters = ctx.tree.cluster_tags();
+    ctx.send(now, from, Message::Pong(Pong { nonce, clusters }));
 }
 
 /// Sends a heartbeat with a report to the agent at `level`.

@@ -107,14 +107,17 @@ fn heartbeats() -> Vec<Message> {
             snapshot: Some(snapshot),
         }),
         Message::Ping(1),
-        Message::Pong(1),
+        Message::Pong(Pong {
+            nonce: 1,
+            clusters: Few(vec![TAG, 2]),
+        }),
         Message::IndirectPing(IndirectPing {
             nonce: 1,
             about: contact(2),
         }),
         Message::PingResult(PingResult {
             nonce: 1,
-            alive: true,
+            clusters: Some(Few(vec![TAG])),
         }),
         Message::ViewDigest(ViewDigest {
             tag: TAG,
@@ -217,6 +220,7 @@ fn roles() -> Vec<Message> {
             view: welcome().view,
             up: Some(welcome()),
             far: Few(vec![contact(1)]),
+            silences: Few(vec![(3, Duration::from_secs(2))]),
             adjustments: Few(vec![ADJUSTMENT]),
             missing: 2,
             double: 3,
@@ -253,6 +257,7 @@ fn reshaping() -> Vec<Message> {
         Message::Merge(Merge {
             view: welcome().view,
             missing: 1,
+            silences: Few(vec![(3, Duration::from_secs(2))]),
             adjustments: Few(vec![ADJUSTMENT]),
         }),
         Message::Merged(Merged {

@@ -106,7 +106,7 @@ fn tolerates_misreport_of_a_single_member() {
     let mut world = loaded(60, Duration::from_secs(20), 142);
     let (accused, view) = agent_below(&world);
     let other = view.roster.iter().find(|(_, entry)| entry.id() != accused);
-    let misreport = Misreport::MemberEntry(other.unwrap().0);
+    let misreport = Misreport::MemberEntries(1 << other.unwrap().0);
     world.machine(accused).ctx.misreport.set(misreport);
     world.run(100);
     assert_eq!(
@@ -114,6 +114,34 @@ fn tolerates_misreport_of_a_single_member() {
         [],
         "the member itself could have sent that value"
     );
+}
+
+/// To the deputies, this looks like three members that misreport their own values.
+#[test]
+fn three_accusers_are_no_sample_of_a_large_cell() {
+    let config = Config {
+        size_min: 16,
+        ..config(Duration::from_secs(20))
+    };
+    let mut world = World::with(40, config, 143).run_from_start(10);
+    world.define(3, LOAD, values::load());
+    for node in world.alive() {
+        values::set(&mut world, node, LOAD, 10.0);
+    }
+    world.run(30);
+    let (agent, view) = world.cluster_where(|_, _| true);
+    let plain = view.roster.iter();
+    let plain = plain.filter(|(slot, entry)| entry.id() != agent && view.rank(*slot).is_none());
+    let slots = plain.take(3).map(|(slot, _)| 1 << slot).sum();
+
+    world
+        .machine(agent)
+        .ctx
+        .misreport
+        .set(Misreport::MemberEntries(slots));
+    world.run(180);
+
+    assert_eq!(removed_agents(&world), []);
 }
 
 #[test]

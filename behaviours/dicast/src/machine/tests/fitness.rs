@@ -14,7 +14,7 @@ use super::{
     directory,
     world::{World, members_but},
 };
-use crate::{Command, Config, Dicast, Event, Message, wire::Redirect};
+use crate::{Command, Config, Dicast, Event, Message, tree::role::Phase, wire::Redirect};
 
 /// Creates nodes of which only the `fit` ones are reachable.
 fn unstarted(nodes: u32, fit: &[u32], seed: u64) -> World {
@@ -62,6 +62,30 @@ fn unfit_member_replaces_the_agent_without_a_fit_one() {
         world.run(9);
         world.assert_one_tree();
     }
+}
+
+#[test]
+fn split_is_abandoned_when_the_second_fit_member_leaves() {
+    let mut world = unstarted(49, &[0, 1], 215);
+    // Without delays, the split waits for its timeout.
+    world
+        .net
+        .lose_if(|_, _, _, message| matches!(message, Message::SplitDelays(_)));
+    world.start_all(Duration::from_millis(10));
+    let is_measuring = |world: &World| {
+        let role = &world.machine(World::id(0)).ctx.tree.roles[&1];
+        matches!(role.phase, Phase::Measuring { .. })
+    };
+    while !is_measuring(&world) {
+        assert!(world.net.now() < Time::from_secs(20), "no split began");
+        world.run_for(Duration::from_millis(100));
+    }
+
+    world.leave(1);
+    world.run(3);
+
+    assert_eq!(world.clusters().len(), 1);
+    world.assert_one_tree();
 }
 
 /// Drops messages to these nodes from peers that they have not contacted, as home routers do.

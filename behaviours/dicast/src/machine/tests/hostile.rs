@@ -19,7 +19,7 @@ use crate::{
     label::MemberFlags,
     requests::PingPurpose,
     testing,
-    wire::{Fenced, IndirectPing, Join, Merge, RoleClaim, Takeover},
+    wire::{Fenced, IndirectPing, Join, Merge, Pong, RoleClaim, Takeover},
 };
 
 /// Random bytes per generated message. Longer messages are padded with zeros.
@@ -90,7 +90,7 @@ fn flooding_peer_is_penalised_and_later_served_again() {
             [
                 Output::Send {
                     to,
-                    message: Message::Pong(7),
+                    message: Message::Pong(Pong { nonce: 7, .. }),
                     ..
                 },
             ] if *to == from => true,
@@ -193,6 +193,7 @@ fn non_member_cannot_take_over_or_claim_a_cluster() {
                 ..view.clone()
             },
             missing: 0,
+            silences: opus_core::pack::Few(Vec::new()),
             adjustments: opus_core::pack::Few(Vec::new()),
         };
         let entry = MemberEntry {

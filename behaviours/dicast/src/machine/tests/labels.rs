@@ -5,9 +5,12 @@ use std::{
     time::Duration,
 };
 
-use opus_core::{ClusterRef, NodeId};
+use opus_core::{ClusterRef, Contact, NodeId};
 
-use super::{directory::Directory, world::World};
+use super::{
+    directory::{Directory, found},
+    world::{World, members_but},
+};
 use crate::{
     Command, DirectoryName, Event, Message, Refusal,
     label::{Label, MemberFlags},
@@ -167,4 +170,73 @@ fn ignores_unsolicited_label_count() {
     world.net.receive(agent, accusation, message);
     world.run(5);
     assert_eq!(clusters_of(&world, &sites, 1), home);
+}
+
+/// The group has long been stable, and of the larger one only a deputy answers.
+#[test]
+fn news_of_a_larger_group_hastens_the_next_lookup() {
+    let sites: Vec<u8> = (0..40).map(|index| u8::from(index % 13 == 1)).collect();
+    let (mut world, _) = grow(&sites, 330, 120);
+    let cluster = *clusters_of(&world, &sites, 1).keys().next().unwrap();
+    let agent = world.clusters()[&cluster].0;
+    let (larger, view) = world.cluster_where(|other, _| other != agent);
+    let deputy = members_but(&view, larger)[0];
+    let name = DirectoryName::Label(label(1).unwrap());
+    world
+        .net
+        .lose_if(|_, _, _, message| matches!(message, Message::LabelCount(_)));
+    let lookups = |world: &World| {
+        let events = world.net.events_at(agent);
+        events.filter(|event| **event == Event::Want(name)).count()
+    };
+    let before = lookups(&world);
+
+    let contacts = vec![Contact::bare(larger), Contact::bare(deputy)];
+    world.net.command(agent, found(Some(name), contacts));
+    let count = crate::label::LabelCount {
+        label: label(1).unwrap(),
+        nodes: 30,
+        cluster: view.cluster,
+        agent: view.agent,
+        parent: None,
+        asks: false,
+    };
+    world.net.receive(agent, deputy, Message::LabelCount(count));
+    world.run(6);
+
+    assert_eq!(lookups(&world), before + 1);
+}
+
+#[test]
+fn request_of_a_larger_group_cancels_the_pending_publication() {
+    let sites: Vec<u8> = (0..40).map(|index| u8::from(index % 13 == 1)).collect();
+    let (mut world, _) = grow(&sites, 330, 120);
+    let cluster = *clusters_of(&world, &sites, 1).keys().next().unwrap();
+    let agent = world.clusters()[&cluster].0;
+    let (larger, view) = world.cluster_where(|other, _| other != agent);
+    let name = DirectoryName::Label(label(1).unwrap());
+    let request = Message::LabelCount(crate::label::LabelCount {
+        label: label(1).unwrap(),
+        nodes: 30,
+        cluster: view.cluster,
+        agent: view.agent,
+        parent: None,
+        asks: true,
+    });
+    let mut seen = world.net.events_at(agent).count();
+    while !world
+        .net
+        .events_at(agent)
+        .skip(seen)
+        .any(|event| *event == Event::Want(name))
+    {
+        seen = world.net.events_at(agent).count();
+        world.run(1);
+    }
+
+    world.net.receive(agent, larger, request);
+    world.run(3);
+
+    let mut events = world.net.events_at(agent).skip(seen);
+    assert!(!events.any(|event| matches!(event, Event::Publish { name: of, .. } if *of == name)));
 }

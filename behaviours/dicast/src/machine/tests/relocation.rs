@@ -10,7 +10,7 @@ use opus_model::{OptionalPosition, Position};
 use crate::{
     Command, Config, Dicast, Event, Message,
     cluster::{Ancestor, MemberEntry, Roster, View, tests::entry},
-    wire::{Join, Redirect, Welcome},
+    wire::{Join, Pong, Redirect, Welcome},
 };
 
 const AGENT: u32 = 1;
@@ -230,65 +230,27 @@ fn ignores_unsolicited_refusal() {
 }
 
 #[test]
-fn retransmits_leave_unless_node_returns() {
+fn moved_node_sends_one_leave() {
     let mut bench = Bench::new();
     bench.move_away();
     assert_eq!(bench.leaves(AGENT), 1);
-    bench.run_for(Duration::from_secs(4));
-    assert_eq!(bench.leaves(AGENT), 2);
-    // A node that returns in time stops retransmitting.
-    let mut bench = Bench::new();
-    bench.move_away();
-    bench.await_query_to(ROOT);
-    bench.find_from(ROOT, 50_000, &[(AGENT, 10_000)]);
-    let join = bench
-        .joins(AGENT)
-        .pop()
-        .expect("a join request went to the previous agent");
-    bench.receive(AGENT, Message::Welcome(welcome(AGENT, join.entry)));
-    bench.sent.clear();
     bench.run_for(Duration::from_secs(4));
     assert_eq!(bench.leaves(AGENT), 0);
 }
 
 #[test]
-fn declines_unsolicited_membership_on_second_offer() {
+fn ignores_unsolicited_membership_and_renews_only_its_own() {
     let mut bench = Bench::new();
-    let offers = [21, 22];
-    let offer = |bench: &mut Bench| {
-        for agent in offers {
-            bench.receive(agent, Message::Welcome(welcome(agent, entry(0))));
-        }
-        let sent = bench.sent.clone();
-        offers.map(|agent| {
-            bench.sent.clone_from(&sent);
-            bench.leaves(agent)
-        })
-    };
     bench.sent.clear();
-    // The first offer may be due to a merge that the node has not learnt of yet.
-    assert_eq!(offer(&mut bench), [0, 0]);
-    bench.run_for(Duration::from_millis(1_500));
-    bench.sent.clear();
-    assert_eq!(offer(&mut bench), [1, 1]);
-    let leaf = bench.machine.leaf().expect("it stays a member");
-    assert_eq!(leaf.0.agent, contact(AGENT));
-}
 
-#[test]
-fn offer_of_another_slot_counts_as_new() {
-    let mut bench = Bench::new();
-    let mut offered = welcome(21, entry(0));
-    bench.receive(21, Message::Welcome(offered.clone()));
-    bench.run_for(Duration::from_millis(1_500));
-    let roster = [(0, entry(21)), (7, entry(0))];
-    offered.view.roster = roster.into_iter().collect();
-    offered.slot = 7;
-    bench.receive(21, Message::Welcome(offered.clone()));
-    assert_eq!(bench.leaves(21), 0);
-    bench.run_for(Duration::from_millis(1_500));
-    bench.receive(21, Message::Welcome(offered));
-    assert_eq!(bench.leaves(21), 1);
+    bench.receive(21, Message::Welcome(welcome(21, entry(0))));
+    bench.receive(21, Message::Ping(7));
+
+    let (view, _) = bench.machine.leaf().expect("it stays a member");
+    assert_eq!(view.agent, contact(AGENT));
+    let clusters = Few(vec![view.cluster.tag()]);
+    let pong = Message::Pong(Pong { nonce: 7, clusters });
+    assert_eq!(bench.sent, [(NodeId::from_index(21), pong)]);
 }
 
 #[test]

@@ -27,7 +27,7 @@ pub(super) fn of(machine: &Dicast, clock: Time) -> u64 {
         machine.tree_merge.next_announcement(),
     )
         .hash(&mut to.0);
-    machine.offers.last_query().hash(&mut to.0);
+    machine.ctx.tree.queried_at.hash(&mut to.0);
     if let Some(leaf) = &machine.ctx.tree.leaf {
         to.membership(leaf);
     }
@@ -122,7 +122,7 @@ impl Digest {
                 child.before,
             )
                 .hash(&mut self.0);
-            self.debug(&child.suspicion);
+            self.debug(&child.lease);
         }
         if let Some(up) = &it.up {
             self.membership(up);

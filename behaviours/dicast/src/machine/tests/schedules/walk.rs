@@ -18,7 +18,7 @@ pub(super) struct Rules {
     /// Number of distinct states after which the walk is cut off.
     pub(super) states_max: usize,
     /// Recovery is checked for one state in this many.
-    pub(super) heal_every: u64,
+    pub(super) heal_every: usize,
     /// How far a timer may overtake the earliest timer of all nodes, in microseconds. With 0,
     /// clocks are synchronous and only messages are reordered.
     pub(super) ahead_us_max: u64,
@@ -66,7 +66,14 @@ pub(super) struct Counterexample {
 pub(super) fn walk(start: &Scene, rules: &Rules) -> Result<WalkStats, Counterexample> {
     let mut best = WalkStats::default();
     for depth in 1..=rules.depth {
-        let seen = walk_to(start, rules, depth)?;
+        // One further step can multiply the states by more than four.
+        let is_shallow = best.states < rules.states_max / 4;
+        let rules = Rules {
+            states_max: rules.states_max << u8::from(is_shallow),
+            ..rules.clone()
+        };
+
+        let seen = walk_to(start, &rules, depth)?;
         if !seen.whole {
             break;
         }
@@ -131,7 +138,7 @@ impl Walk<'_> {
                 }
                 free.insert(left);
                 self.seen.states += 1;
-                if digest.is_multiple_of(self.rules.heal_every) {
+                if self.seen.states.is_multiple_of(self.rules.heal_every) {
                     let rest = recovery::recovers(scene).map_err(|violation| (violation, true))?;
                     self.seen.healed += 1;
                     self.seen.healed_s_max = self.seen.healed_s_max.max(rest.seconds);
