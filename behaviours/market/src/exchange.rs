@@ -26,8 +26,9 @@
 //!   backoff.
 //! - **Certificates.** Any set of prices gives an upper bound on the utility of all allotments.
 //!   Each epoch all agents evaluate the same prices, which bounds the distance to the optimum.
-//! - **Failures.** The leases that nodes signed are authoritative. A new agent sells the slots that
-//!   they leave free, and buys once the other cells have reported its bidders' holdings.
+//! - **Failures.** The leases that nodes signed are authoritative, and a region's holdings are a
+//!   versioned cache of the books. A new agent sells the slots that the leases leave free, and buys
+//!   once the other cells have reported its bidders' holdings.
 //!
 //! The caller distributes prices ([`Event::Priced`], [`Command::Price`]), signs leases according to
 //! the book, and computes marginal values from utility curves. See [`crate::cell`].
@@ -42,8 +43,8 @@
 //!
 //! - A trade displaces at most one bidder and moves one. The last ten-thousandth of the optimum may
 //!   need longer chains.
-//! - A crash between two steps leaves a trade incomplete. No slot is sold twice, but a bidder may
-//!   have fewer slots than it paid for during some rounds.
+//! - A crash can interrupt a holder's move. No slot is sold twice, but the holder is short of slots
+//!   for some rounds.
 //! - A dishonest cell can sell slots that do not exist, and a dishonest region can bid any value.
 //!   Signatures identify them.
 //! - Rounds and epochs follow a shared clock. Agents whose clocks differ by seconds still trade,

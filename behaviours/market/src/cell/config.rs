@@ -40,11 +40,9 @@ impl Default for Config {
             slots: 4,
             reserve: Money(1_000),
             market: crate::exchange::Config {
-                // Hubs and dicast already track cells and agents, so a timeout is rare and
-                // indicates a real failure.
-                silent_rounds: 15,
-                // By then the silent cell has written off its remote slots too.
-                lapse_rounds: 15,
+                // The slots of a silent region lapse after 15 rounds. That outlasts the replacement
+                // of a failed agent, and the epoch between two reports.
+                silent_rounds: 7,
                 // Connections are reliable, so retransmission only serves agents that do not
                 // know this cell yet. With a shorter interval, distant agents would receive
                 // each request twice.

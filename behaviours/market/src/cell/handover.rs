@@ -1,37 +1,29 @@
-//! Handover of a region's remote slots when its cell merges into another.
+//! The announcement that a cell has merged into another.
 //!
-//! Nodes take their own leases with them. Only the former agent knows the region's slots in other
-//! cells, and other cells still list the merged nodes under the old cell ID. Once the former agent
-//! learns its new cell ID, it announces this successor to all nearby cells and sends its holdings
-//! to the successor's agent.
+//! Nodes take their own leases with them, but other cells still list the slots of the merged region
+//! under the old cell ID. Once the former agent learns its new cell ID, it announces this
+//! successor. Each cell then passes those slots to the successor's bidders and reports them.
 //!
-//! A cell that misses the announcement recovers as after an agent crash: counts are reconciled and
-//! leases expire.
+//! A cell that misses the announcement frees the slots when they lapse.
 
-use opus_core::{NodeId, pack::Few};
+use std::collections::BTreeSet;
+
+use opus_core::NodeId;
 
 use super::{
     ctx::TraderCtx,
     position::HierarchyPosition,
     prices::PriceList,
-    wire::{CellMerge, HELD_MAX, Message},
+    wire::{CellMerge, Message},
 };
-use crate::{
-    Bidder, Cell,
-    exchange::{Market, wire::Slots},
-};
+use crate::{Cell, exchange::Market};
 
-/// Holdings sent to the successor. Overflow: it learns the rest from the other cells.
-const HELD_OF_CELL_MAX: usize = 16 * HELD_MAX;
-
-/// The state that an agent keeps from a merged cell until it can hand it over.
+/// The state that an agent keeps from a merged cell until it knows the successor.
 #[derive(Debug)]
 pub(super) struct Handover {
     cell: Cell,
-    /// Holdings in other cells.
-    held: Vec<(Bidder, Cell, u32)>,
-    /// The agents of nearby cells.
-    near: Vec<NodeId>,
+    /// The agents of nearby cells, and of cells in which the region holds slots.
+    agents: BTreeSet<NodeId>,
 }
 
 impl Handover {
@@ -49,40 +41,27 @@ impl Handover {
         if before.cell.is_some_and(|former| former.id == cluster.id) {
             return None;
         }
-        let held = exchange.held().filter(|&(_, of, _)| of != cell);
         let near = prices.listed().filter(|listed| listed.near);
-        Some(Self {
-            cell,
-            held: held.take(HELD_OF_CELL_MAX).collect(),
-            near: near.map(|listed| listed.price.agent).collect(),
-        })
+        let near = near.map(|listed| listed.price.agent);
+        let hosts = exchange
+            .held()
+            .filter_map(|(_, of, _)| prices.vouched_agent(of));
+        let agents = near.chain(hosts).filter(|&agent| agent != ctx.me).collect();
+        Some(Self { cell, agents })
     }
 
     /// Returns the announcements to send, once `agent` has reported the ID of the new cell.
     pub(super) fn into_messages(self, agent: NodeId, successor: Cell) -> Vec<(NodeId, Message)> {
-        let Self { cell, held, near } = self;
+        let Self { cell, mut agents } = self;
         if cell == successor {
             return Vec::new();
         }
-        let merge = |held| {
-            Message::Merge(Box::new(CellMerge {
-                cell,
-                into: successor,
-                held: Few(held),
-            }))
+        agents.insert(agent);
+        let merge = CellMerge {
+            cell,
+            into: successor,
         };
-        let recipients = near
-            .into_iter()
-            .filter(|&other| other != agent)
-            .chain([agent]);
-        let announcements = recipients.map(|to| (to, merge(Vec::new())));
-        let held = held.into_iter().filter(|&(_, of, _)| of != successor);
-        let held: Vec<_> = held
-            .map(|(bidder, of, slots)| (bidder, (of, Slots(slots))))
-            .collect();
-        let holdings = held
-            .chunks(HELD_MAX)
-            .map(|chunk| (agent, merge(chunk.to_vec())));
-        announcements.chain(holdings).collect()
+        let announcements = agents.into_iter().map(|to| (to, Message::Merge(merge)));
+        announcements.collect()
     }
 }

@@ -176,7 +176,7 @@ impl Trader {
                     ctx.event(Event::Sealed(seal));
                 }
             }
-            Message::Merge(merge) => self.on_merge(from, &merge),
+            Message::Merge(merge) => self.on_merge(from, merge),
             Message::Ask { id, app } => self.on_query(from, id, OverlayId(app)),
             Message::AskReply { id, offers } => {
                 if from_agent && self.member.finish_query(id) {

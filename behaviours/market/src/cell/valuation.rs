@@ -131,10 +131,10 @@ impl Valuation {
 
     /// Subtracts the demand of departed nodes immediately. Their new cell buys for them, so keeping
     /// the peak would double the demand after a split.
-    pub(super) fn subtract_demand(&mut self, ctx: &TraderCtx, departed: &BTreeMap<u64, f64>) {
+    pub(super) fn subtract_demand(&mut self, departed: &BTreeMap<u64, f64>) {
         for (&app, &slots) in departed {
             if let Some(demand) = self.apps.get_mut(&OverlayId(app)) {
-                demand.subtract(slots, ctx.now);
+                demand.subtract(slots);
             }
         }
     }

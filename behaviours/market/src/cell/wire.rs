@@ -32,8 +32,6 @@ pub(super) const CELLS_MAX: usize = 32;
 pub(super) const GONE_MAX: usize = 64;
 /// Cells in the reply to a price query. Overflow: the most expensive are omitted.
 pub(super) const OFFERED_MAX: usize = 32;
-/// Holdings of a merged cell in one message.
-pub(super) const HELD_MAX: usize = 64;
 /// Cells in the replica set of one application.
 pub(super) const REPLICAS_MAX: usize = 5;
 /// Replica sets in one board. Overflow: the rest follow in a later epoch.
@@ -71,7 +69,7 @@ pub enum Message {
     /// Agent to member: the requested seal.
     Sealed(Box<Seal>),
     /// The former agent of a merged cell to its trading partners.
-    Merge(Box<CellMerge>),
+    Merge(CellMerge),
     /// Member to agent: a price query for an application.
     Ask {
         /// Chosen by the sender.
@@ -89,17 +87,15 @@ pub enum Message {
 }
 
 /// Announces that a cell has merged into another.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct CellMerge {
     /// The cell that merged.
     pub cell: Cell,
     /// Its successor.
     pub into: Cell,
-    /// For the successor only: the slots that the bidders of `cell` hold in other cells.
-    pub held: Few<(Bidder, (Cell, Slots)), HELD_MAX>,
 }
 
-packed!(CellMerge { cell, into, held });
+packed!(CellMerge { cell, into });
 
 /// An application's slots in one region, and the price of one more.
 #[derive(Clone, Debug, Default, PartialEq)]

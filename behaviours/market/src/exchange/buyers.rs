@@ -7,7 +7,6 @@ use opus_core::pack::Few;
 use self::{
     buyer::Buyer,
     holding::{Holding, PriceThreshold},
-    mismatch::Mismatches,
 };
 use super::{
     command::Refusal,
@@ -24,7 +23,6 @@ mod cheapest;
 mod concede;
 pub(super) mod concession;
 mod holding;
-mod mismatch;
 mod purchase;
 mod reconcile;
 mod swap;
@@ -41,30 +39,26 @@ pub(crate) struct Buyers {
     by_bidder: BTreeMap<Bidder, Buyer>,
     /// The bidder of each pending bid, by request number.
     by_request: BTreeMap<u64, Bidder>,
-    mismatches: Mismatches,
 }
 
 impl Buyers {
-    /// Starts a term with known holdings, which count as settled in `round`.
+    /// Starts a term in `round` with known holdings.
     pub(crate) fn restore(&mut self, held: Vec<(Bidder, Cell, u32)>, round: u64) {
         for (bidder, cell, slots) in held {
-            let buyer = self.by_bidder.entry(bidder).or_insert_with(Buyer::unvalued);
+            let buyer = self.by_bidder.entry(bidder);
+            let buyer = buyer.or_insert_with(|| Buyer::unvalued(round));
             buyer.holding.buy(slots);
             buyer.holding.arrive(cell, slots);
         }
-        for buyer in self.by_bidder.values_mut() {
-            buyer.holding.begin_round(round, round);
-        }
     }
 
-    /// Validates and sets a bidder's values and delay costs. A new bidder starts in `round`.
+    /// Validates and sets a bidder's values and delay costs.
     pub(crate) fn set_values(
         &mut self,
         ctx: &ExchangeCtx,
         bidder: Bidder,
         table: MarginalValues,
         costs: Vec<(Cell, Money)>,
-        round: u64,
     ) -> Result<(), Refusal> {
         if !ctx.local.leads || bidder.home() != ctx.local.cell {
             return Err(Refusal::NotLocal);
@@ -93,7 +87,7 @@ impl Buyers {
             return Err(Refusal::TooMany);
         }
         let mut buyer = Buyer::new(Holding::new(table, costs));
-        buyer.holding.begin_round(round, 0);
+        buyer.holding.begin_round(ctx.local.round());
         self.by_bidder.insert(bidder, buyer);
         Ok(())
     }
@@ -109,14 +103,14 @@ impl Buyers {
     }
 
     pub(crate) fn begin_round(&mut self, ctx: &ExchangeCtx, round: u64) {
-        let quiet = ctx.quiet();
         for buyer in self.by_bidder.values_mut() {
-            buyer.holding.begin_round(round + 1, quiet);
+            buyer.holding.begin_round(round);
             buyer.begin_round(round, &ctx.local.config, &ctx.views);
         }
     }
 
-    /// Collects release prices that changed by 2%. With `exact`, just before cells fix a
+    /// Collects release prices that changed by the minimum gain of a trade. A coarser threshold
+    /// would reveal small gains only once in an epoch. With `exact`, just before cells fix a
     /// certificate price, it collects nearly all changes.
     pub(crate) fn take_release_offers(
         &mut self,
@@ -125,7 +119,6 @@ impl Buyers {
     ) -> BTreeMap<Cell, Vec<ReleaseOffer>> {
         let gain = ctx.local.config.gain_min;
         let threshold = PriceThreshold {
-            percent: if exact { 0 } else { 2 },
             money: if exact { Money(gain.0 / 20) } else { gain },
             prices: if exact { PRICES } else { HOPS },
         };
@@ -155,12 +148,9 @@ impl Buyers {
         }
     }
 
-    /// Removes idle bidders and old mismatches, so that they never fill the limits.
-    pub(crate) fn forget_idle(&mut self, ctx: &ExchangeCtx) {
+    /// Removes idle bidders, so that they never fill the limit.
+    pub(crate) fn forget_idle(&mut self) {
         self.by_bidder.retain(|_, buyer| !buyer.is_idle());
-        let epoch = ctx.local.config.epoch_rounds;
-        self.mismatches
-            .forget(ctx.local.round().saturating_sub(epoch));
     }
 
     /// The local bidders, in ascending order.
@@ -222,17 +212,19 @@ impl Buyers {
         unserved_bids
     }
 
-    /// The value of all held slots, minus delay costs and reserves.
-    pub(crate) fn utility(&self, views: &Views) -> i128 {
+    /// The value of all held slots, minus delay costs and reserves. Conceded slots are left out,
+    /// because their buyer may already count them.
+    pub(crate) fn utility(&self, ctx: &ExchangeCtx) -> i128 {
         let reserve = |cell| {
-            views
-                .get(cell)
-                .map_or(Money::ZERO, |view| view.quote.reserve)
+            let view = ctx.views.get(cell);
+            view.map_or(Money::ZERO, |view| view.quote.reserve)
         };
-        self.by_bidder
-            .values()
-            .map(|buyer| buyer.holding.utility(reserve))
-            .sum()
+        let utility = self.by_bidder.iter().map(|(&bidder, buyer)| {
+            buyer
+                .holding
+                .utility(reserve, |cell| ctx.conceded(bidder, cell))
+        });
+        utility.sum()
     }
 
     /// The surplus of all bidders if they bought freely at `prices`, which are sorted by cell.

@@ -14,7 +14,7 @@ use opus_core::{NodeId, Time};
 
 use super::{
     config::{self, Config},
-    wire::{Message, Payload, Trade},
+    wire::{Payload, Trade},
 };
 use crate::Cell;
 
@@ -65,8 +65,8 @@ pub(crate) enum Caller {
     Concession(Key),
     /// No consumer; the message only has to arrive.
     Notification,
-    /// No consumer; if the message does not arrive soon, a later one replaces it.
-    Hint,
+    /// A report of the book. If it does not arrive soon, a newer one replaces it.
+    Report,
 }
 
 impl Call {
@@ -87,11 +87,11 @@ impl Calls {
     }
 
     /// Returns whether another request fits. Notifications have twice the limit, because dropping
-    /// one leaves a book wrong until the next reconciliation.
+    /// one leaves a book wrong until the next report.
     pub(crate) fn has_room(&self, caller: Caller) -> bool {
         let max = match caller {
             Caller::Notification => 2 * config::CALLS_MAX,
-            Caller::Purchase | Caller::Sale(..) | Caller::Concession(_) | Caller::Hint => {
+            Caller::Purchase | Caller::Sale(..) | Caller::Concession(_) | Caller::Report => {
                 config::CALLS_MAX
             }
         };
@@ -175,16 +175,6 @@ impl Timeout {
             Self::Delivery => 10 * config.silent_rounds,
         };
         config.round * tenths / 10
-    }
-}
-
-/// Builds a request or reply.
-pub(crate) const fn message(cell: Cell, serial: u64, floor: u64, body: Payload) -> Message {
-    Message {
-        cell,
-        serial,
-        floor,
-        body,
     }
 }
 

@@ -80,15 +80,6 @@ pub enum Command {
         /// The successor, which has its nodes and users.
         successor: Cell,
     },
-    /// Assigns remote slots of a merged cell's bidder to a local bidder.
-    Inherited {
-        /// The new holder.
-        bidder: Bidder,
-        /// The cell that has the slots.
-        cell: Cell,
-        /// Number of slots.
-        slots: u32,
-    },
     /// Delivers the price of another cell.
     Price(Price),
     /// Stops or resumes starting trades, for example before a handover. Trades in progress

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use opus_core::Backoff;
+
 use crate::Money;
 
 /// Time from the start of a round during which new trades may begin.
@@ -11,9 +13,7 @@ pub(crate) const TRADING_WINDOW: Duration = Duration::from_millis(700);
 pub(crate) const BIDS_MAX: u32 = 48;
 /// Rounds before a refused bid is retried, unless the price moves by 2%. Doubles after repeated
 /// refusals.
-pub(crate) const REST_ROUNDS: u64 = 4;
-/// Upper limit of that backoff, in rounds.
-pub(crate) const REST_ROUNDS_MAX: u64 = 64;
+pub(crate) const REST_ROUNDS: Backoff<u32> = Backoff::new(4, 64);
 
 /// Pending outgoing requests. Overflow: the request is not made in this round.
 pub(crate) const CALLS_MAX: usize = 16_384;
@@ -35,13 +35,11 @@ pub struct Config {
     /// Minimum gain per slot for a trade. The default of 0.001 loses 0.04% of the optimum; 0.03
     /// saves half of the moves under drifting demand.
     pub gain_min: Money,
-    /// Holders that a cell asks for one bid.
+    /// Holders that a cell asks for one bid, unless the bid is for more slots.
     pub candidates_max: usize,
-    /// Rounds without a message from a cell after which the slots held there count as lost.
+    /// Rounds without a message after which a cell counts as silent. Regions with slots there then
+    /// send a request, and write the slots off if it stays unanswered for the same time.
     pub silent_rounds: u32,
-    /// Rounds without a message from a region after which its slots are freed. A live cell has a
-    /// new agent by then.
-    pub lapse_rounds: u32,
     /// Maximum number of known cells. Overflow: further cells are not traded with.
     pub cells_max: usize,
     /// Maximum number of local bidders. Overflow: `Table` is refused.
@@ -63,12 +61,19 @@ impl Default for Config {
             gain_min: Money(1_000),
             candidates_max: 7,
             silent_rounds: 3,
-            lapse_rounds: 30,
             cells_max: 4_096,
             bidders_max: 4_096,
             bidding: BiddingConfig::default(),
             resend: Duration::from_millis(100),
         }
+    }
+}
+
+impl Config {
+    /// The silence after which a cell frees the slots of a region. The region has written them off
+    /// by then, so a longer wait would keep them from all bidders.
+    pub(crate) fn lapse(&self) -> Duration {
+        self.round * self.silent_rounds.saturating_mul(2).saturating_add(1)
     }
 }
 

@@ -3,21 +3,18 @@
 use opus_core::{NodeId, Rng, Time, pack::Few};
 
 use super::{
-    calls::{self, Call, CallStage, Caller, Calls, Key, Timeout},
+    calls::{Call, CallStage, Caller, Calls, Key, Timeout},
     config::Config,
     local::{Local, Timer},
     tasks::{Task, Tasks},
     view::Views,
-    wire::{Commit, Give, HopPrices, Payload, Slots, Vote, VoteReason},
+    wire::{Commit, Give, HopPrices, Message, Payload, Slots, Vote, VoteReason},
 };
 use crate::{Bidder, Cell};
 
 /// Rounds within which the slots of a transfer must become available. A sale that locks them ends
 /// much sooner, and slots from a failed sender never arrive.
-const TRANSFER_ROUNDS: u32 = 2;
-
-/// Rounds without a change after which both sides must have the same count.
-pub(crate) const QUIET_ROUNDS: u64 = 3;
+pub(crate) const TRANSFER_ROUNDS: u32 = 2;
 
 /// The shared part of the exchange. The methods of all other parts receive it.
 #[derive(Debug)]
@@ -67,17 +64,16 @@ impl ExchangeCtx {
 
     /// Sends a request and schedules its retransmission.
     pub(crate) fn send_call(&mut self, serial: u64) {
-        let floor = self.calls.floor();
         let Some(call) = self.calls.get(serial) else {
             return;
         };
         let Some(to) = self.views.agent(call.to) else {
             return;
         };
-        let message = calls::message(self.local.cell, serial, floor, call.body.clone());
+        let body = call.body.clone();
         let again = (self.local.now + self.local.config.resend).min(call.until);
         self.local.timers.set(Timer::Call(serial), again);
-        self.local.send(to, message);
+        self.send(to, serial, body);
     }
 
     /// Sends the requests that were waiting for a connection to `peer`.
@@ -157,9 +153,9 @@ impl ExchangeCtx {
         self.call(cell, body, Caller::Notification, Timeout::Delivery);
     }
 
-    /// Ends all pending transfers and loss notices to `cell`.
+    /// Ends all pending transfers to `cell`.
     pub(crate) fn close_transfers(&mut self, cell: Cell) {
-        let is_transfer = |call: &Call| matches!(call.body, Payload::Give(_) | Payload::Gone(_));
+        let is_transfer = |call: &Call| matches!(call.body, Payload::Give(_));
         for serial in self.calls.to(cell) {
             if self.calls.get(serial).is_some_and(is_transfer) {
                 self.close_call(serial);
@@ -172,9 +168,13 @@ impl ExchangeCtx {
         self.send(key.0, key.1, body);
     }
 
-    /// Confirms a request and stores the reply for duplicates.
+    /// Ends a request with an empty confirmation.
     pub(crate) fn confirm(&mut self, key: Key) {
-        let done = Payload::Done(Few::default());
+        self.finish(key, Payload::Done(Few::default()));
+    }
+
+    /// Ends a request with the reply `done`, and stores it for duplicates.
+    pub(crate) fn finish(&mut self, key: Key, done: Payload) {
         self.tasks.insert(key, Task::Finished(done.clone()));
         self.reply(key, done);
     }
@@ -186,12 +186,19 @@ impl ExchangeCtx {
             why: VoteReason::Epoch,
             quote: None,
             release_prices: None,
+            swaps: false,
         };
         self.reply(key, Payload::Vote(Box::new(vote)));
     }
 
     fn send(&mut self, to: NodeId, serial: u64, body: Payload) {
-        let message = calls::message(self.local.cell, serial, self.calls.floor(), body);
+        let message = Message {
+            cell: self.local.cell,
+            serial,
+            floor: self.calls.floor(),
+            version: self.local.version,
+            body,
+        };
         self.local.send(to, message);
     }
 
@@ -203,7 +210,7 @@ impl ExchangeCtx {
     }
 
     /// Returns whether a live cell has failed to apply a transfer sent at `since`. Its slots never
-    /// arrived or left with their node, and reconciliation will correct the count.
+    /// arrived or left with their node, and the cell will report the count.
     pub(crate) fn is_transfer_stale(&self, to: Cell, since: Time) -> bool {
         let lasts = self.local.config.round * TRANSFER_ROUNDS;
         let last_seen = self.views.get(to).map(|view| view.last_seen);
@@ -211,16 +218,24 @@ impl ExchangeCtx {
             && last_seen.is_some_and(|last_seen| last_seen - since > lasts / 2)
     }
 
-    /// Returns whether `cell` has yet to confirm a transfer from or to `bidder`.
-    pub(crate) fn has_pending_transfer(&self, bidder: Bidder, cell: Cell) -> bool {
-        let concerns = |give: &Give| give.bidder == bidder || give.to == Some(bidder);
-        let ordered = |call: &Call| matches!(&call.body, Payload::Give(give) if concerns(give));
-        let mut calls = self.calls.to(cell).into_iter();
-        calls.any(|serial| self.calls.get(serial).is_some_and(ordered))
+    /// The slots of `bidder` that pending concessions have promised to `cell`.
+    pub(crate) fn conceded(&self, bidder: Bidder, cell: Cell) -> u32 {
+        let bound = self.tasks.iter().map(|(_, task)| match task {
+            Task::Concession(concession) => concession.bound_of(bidder, cell),
+            Task::Sale(_) | Task::Finished(_) => 0,
+        });
+        bound.sum()
     }
 
-    /// The latest round whose changes are known everywhere.
-    pub(crate) fn quiet(&self) -> u64 {
-        self.local.round().saturating_sub(QUIET_ROUNDS)
+    /// Returns whether a transfer or a concession is about to change the slots of `bidder` in
+    /// `cell`.
+    pub(crate) fn is_changing(&self, bidder: Bidder, cell: Cell) -> bool {
+        let concerns = |give: &Give| give.bidder == bidder || give.to == Some(bidder);
+        let transfers = |call: &Call| {
+            call.to == cell && matches!(&call.body, Payload::Give(give) if concerns(give))
+        };
+        let target = Some((bidder, cell));
+        let moves = |task: &Task| matches!(task, Task::Concession(it) if it.leads_to() == target);
+        self.calls.iter().any(transfers) || self.tasks.iter().any(|(_, task)| moves(task))
     }
 }

@@ -53,6 +53,9 @@ pub(crate) struct Local {
     pub(crate) cell: Cell,
     /// Whether this node is the agent of `cell`.
     pub(crate) leads: bool,
+    /// The last version of this cell's price or book. It is kept across terms, so that later ones
+    /// are newer.
+    pub(crate) version: u64,
     /// Offset of the shared clock from the local one at the last `Lead`.
     clock_ahead: Duration,
     /// Connected and dialled peers. The driver bounds their number.
@@ -79,6 +82,7 @@ impl Local {
             id,
             cell: Cell::default(),
             leads: false,
+            version: 0,
             clock_ahead: Duration::ZERO,
             peers: BTreeMap::new(),
         }
@@ -98,6 +102,11 @@ impl Local {
     pub(crate) fn first_number(&self) -> u64 {
         let ms = u64::try_from(self.clock().as_millis()).unwrap_or(u64::MAX);
         ms.min(CLOCK_MAX_MS) << 10 | 1
+    }
+
+    pub(crate) const fn next_version(&mut self) -> u64 {
+        self.version += 1;
+        self.version
     }
 
     /// The number of the current round. It is the same at all agents, apart from jitter.

@@ -106,10 +106,7 @@ impl Market {
                     floor,
                     raise,
                 };
-                let round = self.seller.book().round;
-                let taken = self
-                    .buyers
-                    .set_values(&self.ctx, bidder, table, costs, round);
+                let taken = self.buyers.set_values(&self.ctx, bidder, table, costs);
                 self.refuse(id, taken);
             }
             Command::Terms {
@@ -121,32 +118,19 @@ impl Market {
                 self.refuse(id, taken);
             }
             Command::Lost { bidder, slots } => {
-                if let Some(gone) = self.seller.remove_lost(&self.ctx, bidder, slots) {
-                    self.notify_loss(gone);
+                if self.ctx.local.leads && self.seller.remove_lost(bidder, slots) {
+                    self.report(bidder.home());
                 }
             }
             Command::Found { bidder, slots } => {
-                let (cell, gained) = (
-                    self.ctx.local.cell,
-                    self.seller.add_found(&self.ctx, bidder, slots),
-                );
-                self.buyers.gain(&mut self.ctx, bidder, cell, gained);
+                if self.ctx.local.leads && self.seller.add_found(bidder, slots) {
+                    self.report(bidder.home());
+                }
             }
             Command::Missing { cell } => self.on_missing(cell),
             Command::Merged { cell, successor } => self.on_merged(cell, successor),
-            Command::Inherited {
-                bidder,
-                cell,
-                slots,
-            } => self.on_inherited(bidder, cell, slots),
             Command::Pause(paused) => self.paused = paused,
-            Command::Price(price) => {
-                let own = self.ctx.local.leads && price.cell == self.ctx.local.cell;
-                let old = (!own).then(|| self.ctx.views.on_price(self.ctx.local.now, &price));
-                if let Some(old) = old.flatten().filter(|_| self.ctx.local.leads) {
-                    self.on_agent_changed(price.cell, old);
-                }
-            }
+            Command::Price(price) => self.on_price(&price),
         }
     }
 
@@ -161,6 +145,7 @@ impl Market {
             cell,
             serial,
             floor,
+            version,
             body,
         } = message;
         // Ignore a sender until a price identifies it as the agent of its cell.
@@ -175,6 +160,10 @@ impl Market {
         let asked = self.ctx.calls.get(serial).map(|call| call.to);
         if let Some(asked) = asked.filter(|&asked| answers && asked != cell) {
             return self.on_other_answer(serial, asked, from);
+        }
+        if matches!(body, Payload::Done(_) | Payload::Commit(_)) {
+            // These two change holdings, and an earlier report would revert that.
+            self.ctx.views.advance_book(cell, version);
         }
         let key = (from, serial);
         match body {
@@ -197,7 +186,6 @@ impl Market {
             | Payload::Bid(_)
             | Payload::Prepare(_)
             | Payload::Give(_)
-            | Payload::Gone(_)
             | Payload::Renew(_)) => self.on_request(key, cell, request),
         }
     }
@@ -229,10 +217,6 @@ impl Market {
                     self.settle_transfers();
                 }
             }
-            Payload::Gone(gone) if gone.bidder.home() == self.ctx.local.cell => {
-                self.buyers.remove_lost(&mut self.ctx, cell, gone);
-                self.ctx.confirm(key);
-            }
             Payload::ReleaseReport(report) => {
                 self.seller
                     .on_release_report(&mut self.ctx, key, cell, &report);
@@ -242,9 +226,8 @@ impl Market {
                 let penalty = Output::Penalise(key.0, Offence::Protocol);
                 self.ctx.local.outputs.push_back(penalty);
             }
-            // An honest sender repeats these two until it learns that this node's cell has changed.
+            // An honest sender repeats this until it learns that this node's cell has changed.
             Payload::Prepare(_)
-            | Payload::Gone(_)
             | Payload::Vote(_)
             | Payload::Commit(_)
             | Payload::Abort
@@ -333,3 +316,6 @@ impl Machine for Market {
         self.ctx.local.outputs.pop_front()
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -3,7 +3,7 @@
 //! When a whole site fails, no node is left to announce it. The other cells learn that its cluster
 //! has left the hierarchy and contact it once more. After three silent rounds it counts as failed.
 //! Without such a hint, the timeout must be long enough for a failed agent to be replaced. A cell
-//! that is still alive recovers by reconciliation, as after a partition.
+//! that is still alive reports its book again, as after a partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,8 +45,6 @@ struct Learning {
     notified: BTreeSet<Cell>,
     /// Cells that have reported the holdings of the local bidders.
     reported: BTreeSet<Cell>,
-    /// Cells whose current report contains unsettled counts.
-    incomplete: BTreeSet<Cell>,
 }
 
 impl Recovery {
@@ -56,7 +54,6 @@ impl Recovery {
             since: ctx.local.round(),
             notified: BTreeSet::from([ctx.local.cell]),
             reported: BTreeSet::from([ctx.local.cell]),
-            incomplete: BTreeSet::new(),
         });
     }
 
@@ -85,16 +82,9 @@ impl Recovery {
 
     /// Records a cell's report in the progress of a new agent.
     pub(crate) fn on_report(&mut self, cell: Cell, renew: &Renew) {
-        let Some(learning) = &mut self.learning else {
-            return;
-        };
-        if renew.after.is_none() {
-            learning.incomplete.remove(&cell);
-        }
-        if renew.counts.0.iter().any(|(_, slots)| slots.is_none()) {
-            learning.incomplete.insert(cell);
-        }
-        if renew.last && !learning.incomplete.contains(&cell) {
+        if renew.last
+            && let Some(learning) = &mut self.learning
+        {
             learning.reported.insert(cell);
         }
     }
@@ -138,21 +128,27 @@ impl Recovery {
         self.suspected.entry(cell).or_insert(ctx.local.now);
     }
 
-    /// Clears the suspicion of cells that replied, and removes the cells that timed out.
+    /// Ends the suspicion of a cell that has a new agent, whose report must confirm the slots.
+    pub(crate) fn on_agent_changed(&mut self, cell: Cell) {
+        self.suspected.remove(&cell);
+    }
+
+    /// Removes the suspected cells that have replied.
+    pub(crate) fn take_cleared(&mut self, ctx: &ExchangeCtx) -> Vec<Cell> {
+        let cleared = self.suspected.extract_if(.., |&cell, since| {
+            let view = ctx.views.get(cell);
+            view.is_none_or(|view| view.last_seen > *since)
+        });
+        cleared.map(|(cell, _)| cell).collect()
+    }
+
+    /// Removes the suspected cells that have timed out.
     pub(crate) fn take_failed(&mut self, ctx: &ExchangeCtx) -> Vec<Cell> {
         let (now, lasts) = (ctx.local.now, ctx.local.config.round * SUSPICION_ROUNDS);
-        self.suspected.retain(|&cell, since| {
-            ctx.views
-                .get(cell)
-                .is_some_and(|view| view.last_seen <= *since)
-        });
         let failed = self
             .suspected
-            .iter()
-            .filter(|(_, since)| now - **since >= lasts);
-        let failed: Vec<_> = failed.map(|(&cell, _)| cell).collect();
-        self.suspected.retain(|cell, _| !failed.contains(cell));
-        failed
+            .extract_if(.., |_, since| now - *since >= lasts);
+        failed.map(|(cell, _)| cell).collect()
     }
 
     /// Returns whether a new agent is still recovering its holdings, and must not buy.

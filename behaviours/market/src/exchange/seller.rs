@@ -14,8 +14,7 @@ use super::{
     command::Limit,
     ctx::ExchangeCtx,
     wire::{
-        COUNT_MAX, Give, Gone, Payload, Price, Quote, RATES, Rates, ReleaseOffer, ReleaseReport,
-        Slots,
+        COUNT_MAX, Give, Payload, Price, Quote, RATES, Rates, ReleaseOffer, ReleaseReport, Slots,
     },
 };
 use crate::{Bidder, Cell, Money};
@@ -31,20 +30,14 @@ mod transfer;
 #[derive(Debug, Default)]
 pub(crate) struct Seller {
     book: Book,
-    /// The version of the last quote.
-    version: u64,
     epoch_prices: EpochPrices,
     /// Transfers that wait for their slots.
     transfers: Vec<PendingTransfer>,
-    /// Recipients of failed transfers that were notified in this round.
-    notices_sent: u32,
-    /// Regions that may disagree with the book; at most one per known cell.
-    disputed: BTreeSet<Cell>,
-    /// Regions whose slots came or left with a node, and the round of their next report. At most
-    /// one per holder and one per known cell.
-    scheduled: BTreeMap<Cell, u64>,
-    /// Unknown regions with slots in the book, and when they were first seen. At most one per slot.
-    unknown_since: BTreeMap<Cell, Time>,
+    /// Regions whose holdings may differ from the book, and that get a report in the next round.
+    /// At most one per holder and one per known cell.
+    outdated: BTreeSet<Cell>,
+    /// Other regions with slots in the book, and since when. At most one per slot.
+    held_since: BTreeMap<Cell, Time>,
 }
 
 /// This cell's certificate prices.
@@ -68,7 +61,7 @@ impl Default for EpochPrices {
 
 /// A transfer whose slots are not available yet.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PendingTransfer {
+struct PendingTransfer {
     key: Key,
     give: Give,
     /// Time of the last repetition. A transfer that is no longer repeated was abandoned.
@@ -84,19 +77,19 @@ impl Seller {
             self.epoch_prices.fixed = view.fixed;
         }
         let known = ctx.views.take_over(cell, ctx.local.id);
-        self.version = self.version.max(ctx.local.first_number()).max(known);
+        ctx.local.version = ctx.local.version.max(ctx.local.first_number()).max(known);
         for (bidder, slots) in holders {
             self.book.add(bidder, slots.min(COUNT_MAX));
+            self.mark_outdated(bidder.home());
         }
     }
 
-    /// Ends a term. The version is kept, so that later quotes are newer.
+    /// Ends a term.
     pub(crate) fn close(&mut self) {
         self.book = Book::default();
         self.transfers.clear();
-        self.disputed.clear();
-        self.scheduled.clear();
-        self.unknown_since.clear();
+        self.outdated.clear();
+        self.held_since.clear();
     }
 
     pub(crate) fn set_supply(&mut self, slots: u32, reserve: Money) {
@@ -106,11 +99,6 @@ impl Seller {
 
     pub(crate) fn set_limits(&mut self, limits: BTreeMap<OverlayId, Limit>) {
         self.book.limits = limits;
-    }
-
-    /// Sets the round, counted from 1, in which further changes of the book take place.
-    pub(crate) const fn set_round(&mut self, round: u64) {
-        self.book.round = round;
     }
 
     /// Lowers the ask by one round's step.
@@ -135,9 +123,8 @@ impl Seller {
     /// Returns the cell's current prices under a new version number.
     pub(crate) fn quote(&mut self, ctx: &mut ExchangeCtx, buyers: &Buyers) -> Quote {
         self.refresh_local_prices(ctx, buyers);
-        self.version += 1;
         let quote = Quote {
-            version: self.version,
+            version: ctx.local.next_version(),
             reserve: self.book.reserve,
             asks: self.book.asks(),
             free: Slots(self.book.free()),
@@ -155,7 +142,7 @@ impl Seller {
         }
     }
 
-    /// Handles a region's report. A holder that is missing from the book reveals a disagreement.
+    /// Handles a region's report. A holder that is missing from the book reveals outdated holdings.
     pub(crate) fn on_release_report(
         &mut self,
         ctx: &mut ExchangeCtx,
@@ -167,7 +154,7 @@ impl Seller {
         ctx.reply(key, Payload::Done(Few::default()));
         let known = |exit: &ReleaseOffer| self.book.holds(exit.bidder);
         if !report.offers.0.iter().all(known) {
-            self.disputed.insert(cell);
+            self.mark_outdated(cell);
         }
     }
 
@@ -180,70 +167,36 @@ impl Seller {
         }
     }
 
-    /// Adds slots that a joining node has already leased. Returns how many of them a local bidder
-    /// gains; a remote region gets a report later.
-    pub(crate) fn add_found(&mut self, ctx: &ExchangeCtx, bidder: Bidder, slots: u32) -> u32 {
+    /// Adds slots that a joining node has already leased. Returns whether the book changed.
+    pub(crate) fn add_found(&mut self, bidder: Bidder, slots: u32) -> bool {
         let slots = slots.min(self.book.free());
-        if !ctx.local.leads || slots == 0 {
-            return 0;
-        }
         self.book.add(bidder, slots);
-        if bidder.home() == ctx.local.cell {
-            return slots;
-        }
-        self.schedule_report(ctx, bidder.home());
-        0
+        slots > 0
     }
 
-    /// Removes slots whose node left, and returns the notice for their region. Locked slots stay in
-    /// the book until their trade ends; the cell is then oversold and sells no more.
-    pub(crate) fn remove_lost(
-        &mut self,
-        ctx: &ExchangeCtx,
-        bidder: Bidder,
-        slots: u32,
-    ) -> Option<Gone> {
+    /// Removes slots whose node left. Returns whether the book changed. Locked slots stay in the
+    /// book until their trade ends; the cell is then oversold and sells no more.
+    pub(crate) fn remove_lost(&mut self, bidder: Bidder, slots: u32) -> bool {
         let slots = slots.min(self.book.open_of(bidder));
-        if !ctx.local.leads || slots == 0 {
-            return None;
-        }
         self.book.take(bidder, slots);
-        let (slots, given) = (Slots(slots), None);
-        Some(Gone {
-            bidder,
-            slots,
-            given,
-        })
+        slots > 0
     }
 
-    /// Passes the unlocked slots of a merged cell's bidders to the successor's bidders. Returns the
-    /// slots that local bidders gain.
-    pub(crate) fn migrate_holders(
-        &mut self,
-        ctx: &ExchangeCtx,
-        cell: Cell,
-        successor: Cell,
-    ) -> Vec<(Bidder, u32)> {
-        let mut gained = Vec::new();
-        let holders = self
-            .book
-            .holders()
-            .filter(|(bidder, _)| bidder.home() == cell);
-        for (bidder, _) in holders.collect::<Vec<_>>() {
+    /// Passes the unlocked slots of a merged cell's bidders to the successor's bidders. Returns
+    /// whether the book changed.
+    pub(crate) fn migrate_holders(&mut self, cell: Cell, successor: Cell) -> bool {
+        let before = self.book.changes();
+        let holders = self.book.holders();
+        let theirs = holders.filter(|(bidder, _)| bidder.home() == cell);
+        for (bidder, _) in theirs.collect::<Vec<_>>() {
             let slots = self.book.open_of(bidder);
-            if slots == 0 {
-                continue;
-            }
-            self.book.take(bidder, slots);
-            // Add all removed slots, even if the cell is oversold.
-            self.book.add(bidder.moved(successor), slots);
-            if successor == ctx.local.cell {
-                gained.push((bidder.moved(successor), slots));
-            } else {
-                self.schedule_report(ctx, successor);
+            if slots > 0 {
+                self.book.take(bidder, slots);
+                // Add all removed slots, even if the cell is oversold.
+                self.book.add(bidder.moved(successor), slots);
             }
         }
-        gained
+        self.book.changes() != before
     }
 
     /// Frees the unlocked slots of the regions that `of` selects.
@@ -252,6 +205,8 @@ impl Seller {
         for (bidder, _) in theirs.collect::<Vec<_>>() {
             let open = self.book.open_of(bidder);
             self.book.take(bidder, open);
+            // The region may be alive, and then still counts these slots.
+            self.mark_outdated(bidder.home());
         }
     }
 

@@ -71,6 +71,8 @@ pub(crate) struct View {
     before: [Money; 2],
     /// Slots requested by this agent's unanswered bids.
     pub(crate) bid_for: u32,
+    /// The newest version of the cell's book that the local holdings reflect.
+    book_version: u64,
 }
 
 impl View {
@@ -214,6 +216,7 @@ impl Views {
             last_seen: now,
             before: [price.quote.asks.0[0]; 2],
             bid_for: 0,
+            book_version: 0,
         };
         let at = match self.position(price.cell) {
             Ok(at) => at,
@@ -245,6 +248,9 @@ impl Views {
         }
         let asks = std::mem::replace(&mut view.quote, price.quote).asks;
         let old = std::mem::replace(&mut view.agent, price.agent);
+        if old != price.agent {
+            view.book_version = 0;
+        }
         if asks != price.quote.asks {
             self.change(at);
         }
@@ -263,6 +269,16 @@ impl Views {
         if let Some(view) = self.get_mut(cell) {
             view.last_seen = now;
         }
+    }
+
+    /// Records that the local holdings reflect this version of the book of `cell`. Returns whether
+    /// it is newer than all earlier ones.
+    pub(crate) fn advance_book(&mut self, cell: Cell, version: u64) -> bool {
+        self.get_mut(cell).is_some_and(|view| {
+            let is_newer = version > view.book_version;
+            view.book_version = view.book_version.max(version);
+            is_newer
+        })
     }
 
     /// Removes cells that have been silent for longer than `lasts`, unless they are `needed`.

@@ -21,8 +21,9 @@ pub const HOPS: usize = 2;
 pub const PRICES: usize = HOPS + 1;
 /// Maximum slots that one trade moves to its buyer.
 pub const SLOTS_MAX: usize = 16;
-/// Holders that a cell asks in parallel.
-pub const ASKED_MAX: usize = 4;
+/// Holders that a cell asks in parallel. Many have a single slot, so fewer would limit how fast a
+/// flash crowd gets its slots.
+pub const ASKED_MAX: usize = SLOTS_MAX;
 /// Maximum length of a bid's path: the buyer and two sets of asked holders.
 pub const PATH_MAX: usize = 1 + 2 * ASKED_MAX;
 /// Bidders in one message of release prices.
@@ -41,11 +42,13 @@ pub struct Message {
     pub serial: u64,
     /// All requests of the sender below this number are finished.
     pub floor: u64,
+    /// The last version that the sender gave to a [`Quote`] or a [`Renew`].
+    pub version: u64,
     /// The content.
     pub body: Payload,
 }
 
-/// The content of a message. The first five variants and `Gone` are requests and get a reply.
+/// The content of a message. The first five variants are requests and get a reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Payload {
     /// Region to cell: the release prices of its bidders.
@@ -56,7 +59,7 @@ pub enum Payload {
     Prepare(Box<Prepare>),
     /// Region to cell: transfers or frees slots.
     Give(Give),
-    /// Cell to region: the slot counts of the region's bidders, for reconciliation.
+    /// Cell to region: the slots of the region's bidders in the cell's book.
     Renew(Renew),
     /// The reply to `Bid` or `Prepare`.
     Vote(Box<Vote>),
@@ -64,12 +67,11 @@ pub enum Payload {
     Commit(Commit),
     /// Requester to voter: the trade is cancelled.
     Abort,
-    /// Confirms a commit or another request.
+    /// Confirms a commit or another request. After a buyer's commit, it lists the holders that take
+    /// the slots which a move frees. After a `Renew`, it lists the counts that are still uncertain.
     Done(Few<(Bidder, Slots), SLOTS_MAX>),
     /// Voter to requester: a query for the outcome after a yes vote.
     Outcome,
-    /// Cell to region: slots of a bidder are lost.
-    Gone(Gone),
 }
 
 /// A price for each number of hops.
@@ -252,13 +254,16 @@ pub struct Vote {
     pub quote: Option<Quote>,
     /// From a region: the holder's release prices after this vote.
     pub release_prices: Option<HopPrices>,
+    /// From a region: whether the holder takes the slots that the trade frees at its origin.
+    pub swaps: bool,
 }
 
 packed!(Vote {
     costs,
     why,
     quote,
-    release_prices
+    release_prices,
+    swaps
 });
 
 /// The reason why a vote offers no more slots.
@@ -287,23 +292,34 @@ packed_enum!(VoteReason, "unknown vote reason" {
 /// The slot counts of a range of one region's bidders in the sending cell.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Renew {
-    /// The round of the counts.
-    pub round: u64,
+    /// The version of the counts. It exceeds that of all earlier messages of the cell.
+    pub version: u64,
     /// The range starts after this bidder, or at the beginning if `None`.
     pub after: Option<Bidder>,
     /// Whether the range is open-ended. Otherwise it ends at the last listed bidder.
     pub last: bool,
-    /// The slots of each bidder, in ascending order of bidders. `None` marks an unsettled count.
-    /// Unlisted bidders in the range hold no slots.
-    pub counts: Few<(Bidder, Option<Slots>), BIDDERS_MAX>,
+    /// The slots of each bidder, in ascending order of bidders. Unlisted bidders in the range hold
+    /// no slots.
+    pub counts: Few<(Bidder, SlotRange), BIDDERS_MAX>,
 }
 
 packed!(Renew {
-    round,
+    version,
     after,
     last,
     counts
 });
+
+/// The slots that a bidder has in a cell once the cell's pending trades and transfers have ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SlotRange {
+    /// The count if all pending losses take place.
+    pub min: Slots,
+    /// The count if all pending transfers to the bidder take place.
+    pub max: Slots,
+}
+
+packed!(SlotRange { min, max });
 
 /// Commits a trade.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -332,23 +348,6 @@ pub struct Give {
 
 packed!(Give { bidder, to, slots });
 
-/// Reports lost slots.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Gone {
-    /// The former holder.
-    pub bidder: Bidder,
-    /// Number of slots.
-    pub slots: Slots,
-    /// For a failed transfer: the region that promised the slots but does not have them.
-    pub given: Option<Cell>,
-}
-
-packed!(Gone {
-    bidder,
-    slots,
-    given
-});
-
 macro_rules! bodies {
     ($($kind:literal $name:ident),* ; $($bare:literal $word:ident),*) => {
         impl Payload {
@@ -369,7 +368,7 @@ macro_rules! bodies {
 }
 
 bodies!(
-    0 ReleaseReport, 1 Bid, 2 Prepare, 3 Give, 4 Renew, 5 Vote, 6 Commit, 7 Done, 10 Gone;
+    0 ReleaseReport, 1 Bid, 2 Prepare, 3 Give, 4 Renew, 5 Vote, 6 Commit, 7 Done;
     8 Abort, 9 Outcome
 );
 
@@ -377,6 +376,7 @@ packed!(Message {
     cell,
     serial,
     floor,
+    version,
     body
 });
 
@@ -386,7 +386,7 @@ impl Wire for Message {
     /// Rejects unsorted values and costs, which clamping cannot repair.
     fn check(&mut self) -> Result<(), Malformed> {
         let ordered = match &self.body {
-            Payload::Bid(bid) => bid.is_valid(ASKED_MAX),
+            Payload::Bid(bid) => bid.is_valid(ASKED_MAX * (1 + usize::from(bid.hops))),
             Payload::Prepare(prepare) => {
                 let bid = &prepare.bid;
                 bid.is_valid(ASKED_MAX * usize::from(bid.hops))
@@ -398,8 +398,7 @@ impl Wire for Message {
             | Payload::Commit(_)
             | Payload::Done(_)
             | Payload::Abort
-            | Payload::Outcome
-            | Payload::Gone(_) => true,
+            | Payload::Outcome => true,
         };
         if ordered {
             Ok(())
@@ -416,6 +415,11 @@ impl Bid {
         usize::from(self.hops) < HOPS
             && self.path.0.len() + added <= PATH_MAX
             && self.values.0.iter().rev().is_sorted()
+    }
+
+    /// Whether this is the move of a floor, whose slot must not wait for a tenant's notice.
+    pub(crate) const fn is_for_free_slots(&self) -> bool {
+        self.hops == 0 && self.path.0.len() == 1
     }
 }
 

@@ -80,7 +80,7 @@ impl Trader {
     /// Removes departed members together with their slots and their demand.
     pub(super) fn on_members_changed(&mut self, before: &[NodeId]) {
         let departure = self.agent.remove_departed(&self.ctx, before);
-        self.valuation.subtract_demand(&self.ctx, &departure.demand);
+        self.valuation.subtract_demand(&departure.demand);
         if !self.agent.is_trading() {
             return;
         }
@@ -95,7 +95,7 @@ impl Trader {
     }
 
     /// Handles the announcement that a cell has merged into another, possibly this one.
-    pub(super) fn on_merge(&mut self, from: NodeId, merge: &CellMerge) {
+    pub(super) fn on_merge(&mut self, from: NodeId, merge: CellMerge) {
         let (cell, successor) = (merge.cell, merge.into);
         // Only an agent that the hub listed may reassign slots. An introduction is not enough.
         if !self.agent.is_trading() || self.prices.vouched_agent(cell) != Some(from) {
@@ -104,20 +104,6 @@ impl Trader {
         self.replicas.replace_cell(cell, successor);
         self.valuation.invalidate();
         self.command_exchange(Command::Merged { cell, successor });
-        let inherits = self.ctx.cell_id() == Some(successor) && self.ctx.is_member(from);
-        let held = merge
-            .held
-            .0
-            .iter()
-            .filter(|(bidder, _)| inherits && bidder.home() == cell);
-        for &(bidder, (of, Slots(slots))) in held {
-            let capacity = self.prices.get(of).map_or(0, |listed| listed.slots.0);
-            self.command_exchange(Command::Inherited {
-                bidder: bidder.moved(successor),
-                cell: of,
-                slots: slots.min(capacity),
-            });
-        }
         self.schedule_placement();
     }
 

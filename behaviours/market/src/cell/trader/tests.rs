@@ -188,11 +188,10 @@ fn message(rng: &mut Rng) -> Message {
             replicas: Few(vec![(rng.random_range(0..4), Few(vec![cell(rng)]))]),
             clock_ms: rng.random(),
         })),
-        5 => Message::Merge(Box::new(CellMerge {
+        5 => Message::Merge(CellMerge {
             cell: cell(rng),
             into: cell(rng),
-            held: Few(vec![(bidder(rng), (cell(rng), slots(rng))); 9]),
-        })),
+        }),
         6 => Message::Ask {
             id: rng.random_range(0..4),
             app: rng.random_range(0..4),

@@ -10,18 +10,9 @@ use crate::cell::terms::Costs;
 /// Relative change of demand that triggers new marginal values. A change of one slot does too.
 const CHANGE: f64 = 0.05;
 
-/// Time for which falling demand keeps its peak. It may return, and moving a slot has a cost.
+/// Time for which falling demand keeps its peak. It may return, and moving a slot has a cost. A
+/// falling floor share does too: by then the regions with a larger share have bought their slots.
 const MEMORY: Duration = Duration::from_secs(10);
-
-/// Time for which a falling floor share keeps its peak. By then the regions with a larger share
-/// have bought their slots.
-const FLOOR_MEMORY: Duration = Duration::from_secs(30);
-
-/// Replaces [`FLOOR_MEMORY`] after a split, because the departed nodes already buy for their users.
-const SPLIT_MEMORY: Duration = Duration::from_secs(10);
-
-/// Fraction of the demand that must depart to count as a split.
-const SPLIT_FRACTION: f64 = 0.2;
 
 /// The demand of one application in this region.
 #[derive(Clone, Debug, Default)]
@@ -30,10 +21,8 @@ pub(in crate::cell) struct AppDemand {
     demand: f64,
     /// Time of that peak.
     at: Time,
-    /// Peak floor share within [`FLOOR_MEMORY`], and the time of that peak.
+    /// Peak floor share within [`MEMORY`], and the time of that peak.
     floor: (u64, Time),
-    /// Time of the last split.
-    split_at: Option<Time>,
     /// The demand and the share of floor and ceiling that the exchange's marginal values are based
     /// on.
     valued: Option<(f64, Part)>,
@@ -57,18 +46,13 @@ impl AppDemand {
     }
 
     /// Subtracts demand that moved to another cell.
-    pub(super) fn subtract(&mut self, demand: f64, now: Time) {
-        if demand > SPLIT_FRACTION * self.demand {
-            self.split_at = Some(now);
-        }
+    pub(super) fn subtract(&mut self, demand: f64) {
         self.demand = (self.demand - demand).max(0.0);
     }
 
     /// Records the current floor share and returns its recent peak.
     pub(super) fn peak_floor(&mut self, floor: u64, now: Time) -> u64 {
-        let split_at = self.split_at.filter(|&at| now.since(at) < FLOOR_MEMORY);
-        let memory = split_at.map_or(FLOOR_MEMORY, |_| SPLIT_MEMORY);
-        if floor >= self.floor.0 || now.since(self.floor.1) >= memory {
+        if floor >= self.floor.0 || now.since(self.floor.1) >= MEMORY {
             self.floor = (floor, now);
         }
         self.floor.0
@@ -127,25 +111,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn floor_share_falls_late_but_sooner_after_split() {
-        let at = Time::from_secs;
-        let parts =
-            |state: &mut AppDemand| [105, 115, 135].map(|second| state.peak_floor(2, at(second)));
+    fn floor_share_rises_immediately_and_falls_late() {
         let mut state = AppDemand::default();
-        state.peak_floor(6, at(100));
-        assert_eq!(parts(&mut state), [6, 6, 2]);
-        let mut state = AppDemand::default();
-        state.peak_floor(6, at(100));
-        state.record(10.0, at(100));
-        state.subtract(1.0, at(101));
-        assert_eq!(
-            parts(&mut state),
-            [6, 6, 2],
-            "too few users left for a split"
-        );
-        state.peak_floor(6, at(200));
-        state.subtract(3.0, at(201));
-        let parts = [205, 215].map(|second| state.peak_floor(2, at(second)));
-        assert_eq!(parts, [6, 2]);
+        let shares = [(100, 6), (109, 2), (110, 2), (111, 4)];
+        let shares = shares.map(|(second, share)| state.peak_floor(share, Time::from_secs(second)));
+        assert_eq!(shares, [6, 6, 2, 4]);
     }
 }

@@ -147,6 +147,7 @@ fn messages_keep_their_golden_bytes() {
         cell: Cell(1),
         serial: 3,
         floor: 2,
+        version: 4,
         body: Payload::Abort,
     };
     let head = Head {
@@ -157,7 +158,6 @@ fn messages_keep_their_golden_bytes() {
     let merge = CellMerge {
         cell: Cell(1),
         into: Cell(2),
-        held: Few(vec![(BIDDER, (Cell(3), Slots(4)))]),
     };
 
     Golden::new("trader")
@@ -172,7 +172,7 @@ fn messages_keep_their_golden_bytes() {
             Message::Board(board().into()),
             Message::Close { epoch: 1, head },
             Message::Sealed(seal.into()),
-            Message::Merge(merge.into()),
+            Message::Merge(merge),
             Message::Ask { id: 1, app: 2 },
             Message::AskReply {
                 id: 1,

@@ -3,16 +3,18 @@
 //! Prices arrive late. In a full market some cell always appears to be cheap, and it refuses nearly
 //! all of the bids that this attracts.
 
+use opus_core::Backoff;
+
 use crate::Money;
 
 /// Failed rounds before a bidder backs off.
 const FAILED_ROUNDS_MAX: u32 = 2;
-/// The longest backoff in rounds, as a power of two.
-const EXPONENT_MAX: u32 = 4;
+/// Rounds of backoff after each further failed round.
+const PAUSE_ROUNDS: Backoff<u32> = Backoff::new(2, 16);
 
 /// The backoff state of one bidder.
 #[derive(Debug, Default)]
-pub(crate) struct Backoff {
+pub(crate) struct BidBackoff {
     /// The highest expected gain per slot among this round's refused bids.
     missed: Money,
     /// Whether a purchase or move succeeded in this round.
@@ -25,7 +27,7 @@ pub(crate) struct Backoff {
     missed_before: Money,
 }
 
-impl Backoff {
+impl BidBackoff {
     /// Records a refused bid with the given expected gain per slot.
     pub(crate) fn on_refused(&mut self, gain: Money) {
         self.missed = gain.max(self.missed);
@@ -43,7 +45,7 @@ impl Backoff {
         } else if self.missed > Money::ZERO {
             self.failed_rounds += 1;
             if let Some(over) = self.failed_rounds.checked_sub(FAILED_ROUNDS_MAX + 1) {
-                self.until = round + (2 << over.min(EXPONENT_MAX - 1));
+                self.until = round + u64::from(PAUSE_ROUNDS.nth(over));
                 self.missed_before = self.missed;
             }
         } else if round > self.until {
@@ -65,7 +67,7 @@ mod tests {
 
     /// The rounds in which a bidder bids if it is always refused.
     fn tries(gain: impl Fn(u64) -> Money) -> Vec<u64> {
-        let mut backoff = Backoff::default();
+        let mut backoff = BidBackoff::default();
         let bids = |&round: &u64| {
             backoff.begin_round(round);
             let bids = !backoff.suppresses(gain(round));
@@ -90,7 +92,7 @@ mod tests {
 
     #[test]
     fn round_without_bids_resets_backoff() {
-        let mut backoff = Backoff::default();
+        let mut backoff = BidBackoff::default();
         for round in 0..40 {
             backoff.begin_round(round);
             assert!(!backoff.suppresses(Money(100)), "{round}");
@@ -102,7 +104,7 @@ mod tests {
 
     #[test]
     fn one_purchase_resets_backoff() {
-        let mut backoff = Backoff::default();
+        let mut backoff = BidBackoff::default();
         for round in 0..20 {
             backoff.begin_round(round);
             assert!(!backoff.suppresses(Money(100)), "{round}");

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    backoff::Backoff,
+    backoff::BidBackoff,
     holding::{Holding, MarginalValues},
 };
 use crate::{
@@ -19,6 +19,10 @@ use crate::{
 /// have settled.
 const REFUSALS_BEFORE_DOUBLING: u32 = 3;
 
+/// Reduces an ordinary ask to the delay cost of a few milliseconds. With the full ask, floors that
+/// are bought under overload cost up to 0.13% of the optimum instead of 0.02%.
+const FLOOR_ASK_DIVISOR: i64 = 1_000;
+
 /// A local bidder with its holdings and pending bids.
 #[derive(Debug)]
 pub(super) struct Buyer {
@@ -30,7 +34,7 @@ pub(super) struct Buyer {
     /// Bids in this round so far.
     pub(super) tries: u32,
     round: u64,
-    pub(super) backoff: Backoff,
+    pub(super) backoff: BidBackoff,
 }
 
 /// A refusal: the price at that time, and the round of the next attempt.
@@ -72,18 +76,20 @@ impl Buyer {
             refused: BTreeMap::new(),
             tries: 0,
             round: 0,
-            backoff: Backoff::default(),
+            backoff: BidBackoff::default(),
         }
     }
 
-    /// Creates a bidder that has slots but no marginal values yet.
-    pub(super) fn unvalued() -> Self {
+    /// Creates a bidder that has slots but no marginal values yet, in `round`.
+    pub(super) fn unvalued(round: u64) -> Self {
         let table = MarginalValues {
             marginals: Arc::new([]),
             floor: 0,
             raise: Money::ZERO,
         };
-        Self::new(Holding::new(table, Vec::new()))
+        let mut holding = Holding::new(table, Vec::new());
+        holding.begin_round(round);
+        Self::new(holding)
     }
 
     /// Returns whether the bidder has no slots, no demand and no pending bids.
@@ -117,11 +123,10 @@ impl Buyer {
 
     pub(super) fn on_refused(&mut self, route: (Option<Cell>, Cell), price: Money) {
         let times = self.refused.get(&route).map_or(0, |refused| refused.times);
-        let doubled = times.saturating_sub(REFUSALS_BEFORE_DOUBLING).min(16);
-        let rest = (config::REST_ROUNDS << doubled).min(config::REST_ROUNDS_MAX);
+        let rest = config::REST_ROUNDS.nth(times.saturating_sub(REFUSALS_BEFORE_DOUBLING));
         let refused = Refused {
             price,
-            until: self.round + rest,
+            until: self.round + u64::from(rest),
             times: times + 1,
         };
         self.refused.insert(route, refused);
@@ -145,7 +150,7 @@ impl Buyer {
         self.round = round;
         self.refused.retain(|&(from, cell), refused| {
             if from.is_some() {
-                return round < refused.until + config::REST_ROUNDS_MAX;
+                return round < refused.until + u64::from(config::REST_ROUNDS.max);
             }
             let moved = views.asks(cell).last() - refused.price;
             let moved = Money(moved.0.abs());
@@ -155,10 +160,17 @@ impl Buyer {
 
     /// Returns the cheapest available cell, its price, and the second-best price. Prices include
     /// delay costs.
-    pub(super) fn best(&self, views: &Views) -> Option<(Cell, Money, Money)> {
+    ///
+    /// A slot of the floor stays where it is bought, while prices soon change. `for_floor`
+    /// therefore lets an ask below that of other floors only decide between equally near cells.
+    pub(super) fn best(&self, views: &Views, for_floor: bool) -> Option<(Cell, Money, Money)> {
         let (mut best, mut second) = (None, Money::NEVER);
         for (cell, cost, view) in views.along(self.holding.costs()) {
-            let price = cost + view.quote.asks.last();
+            let mut ask = view.quote.asks.last();
+            if for_floor && ask < Money::FLOORS {
+                ask = Money(ask.0 / FLOOR_ASK_DIVISOR);
+            }
+            let price = cost + ask;
             let taken = || view.is_bid_for() || self.bids().any(|purchase| purchase.cell == cell);
             match best {
                 Some((_, least)) if price >= least => {
@@ -184,6 +196,7 @@ impl Buyer {
     pub(super) fn best_move(&self, views: &Views, least: Money) -> Option<(Cell, Cell)> {
         let holding = &self.holding;
         let cheapest = holding.cheapest(views);
+        let needs_free = holding.movable() == 0;
         let (mut best, mut most) = (None, least + least);
         for from in holding.open() {
             let Some(view) = views.get(from) else {
@@ -200,6 +213,7 @@ impl Buyer {
                 if gain <= most
                     || to == from
                     || view.is_bid_for()
+                    || (needs_free && view.quote.free.0 == 0)
                     || self.is_backing_off(Some(from), to)
                 {
                     continue;
@@ -207,7 +221,7 @@ impl Buyer {
                 let nearer = holding.cost(from) - holding.move_cost - cost;
                 let swapped = || view.quote.liked.max_in(from).map(|saved| nearer + saved);
                 let pays = |gain: Money| gain > least;
-                if pays(idle - price) || swapped().is_some_and(pays) {
+                if pays(idle - price) || (!needs_free && swapped().is_some_and(pays)) {
                     (best, most) = (Some((from, to)), gain);
                 }
             }

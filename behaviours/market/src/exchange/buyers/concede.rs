@@ -16,7 +16,7 @@ use crate::{
         ctx::ExchangeCtx,
         tasks::Task,
         view::Views,
-        wire::{Bid, Commit, HopPrices, Payload, Prepare, Slots, Vote, VoteReason, worthwhile},
+        wire::{Bid, Commit, HopPrices, Payload, Prepare, Vote, VoteReason, worthwhile},
     },
 };
 
@@ -50,7 +50,12 @@ impl Buyers {
             bid,
         };
         let lost = drops.first().copied().unwrap_or(Money::NEVER);
-        let target = (concession.bid.hops > 0)
+        let movable = if best < Money::FLOORS {
+            bound.min(holding.movable())
+        } else {
+            bound
+        };
+        let target = (concession.bid.hops > 0 && movable > 0)
             .then(|| target(holding, cell, &concession.bid, &ctx.views))
             .flatten()
             .filter(|target| target.cost < lost && target.cost < best - ctx.local.config.gain_min);
@@ -59,12 +64,14 @@ impl Buyers {
                 .insert(key, Task::Concession(Box::new(concession)));
             return self.offer_drop(ctx, key, false);
         };
-        holding.bind(cell, bound);
+        concession.bound = movable;
+        concession.bid.values.0.truncate(movable as usize);
+        holding.bind(cell, movable);
         if target.swaps {
             concession.method = ReleaseMethod::Swap { to: target.cell };
             ctx.tasks
                 .insert(key, Task::Concession(Box::new(concession)));
-            let costs = vec![target.cost; bound as usize];
+            let costs = vec![target.cost; movable as usize];
             return self.concede(ctx, key, costs);
         }
         ctx.tasks
@@ -197,11 +204,16 @@ impl Buyers {
             holding.mark_sent(cell, release_prices);
             Some(release_prices)
         });
+        let method = ctx
+            .tasks
+            .concession(key)
+            .map(|concession| concession.method);
         let vote = Vote {
             costs: Few(costs),
             why,
             quote: None,
             release_prices: Some(release_prices.unwrap_or(HopPrices::NEVER)),
+            swaps: matches!(method, Some(ReleaseMethod::Swap { .. })),
         };
         ctx.reply(key, Payload::Vote(Box::new(vote)));
     }
@@ -228,7 +240,7 @@ impl Buyers {
         }
     }
 
-    /// Releases the old slots once their replacements have arrived or are known to be lost.
+    /// Ends a committed concession once the replacements have arrived or are known to be lost.
     pub(crate) fn leave(&mut self, ctx: &mut ExchangeCtx, key: Key, arrived: bool) {
         let Some(Task::Concession(concession)) = ctx.tasks.remove(key) else {
             return;
@@ -237,7 +249,6 @@ impl Buyers {
             return;
         };
         let (bidder, cell) = (concession.holder, concession.cell);
-        let mut swapped = Vec::new();
         let mut to = None;
         if let Some(buyer) = self.by_bidder.get_mut(&bidder) {
             let holding = &mut buyer.holding;
@@ -250,9 +261,8 @@ impl Buyers {
                 }
                 ReleaseMethod::Swap { to: other } => {
                     holding.leave(cell, slots);
-                    holding.arrive_by_promise((other, concession.bid.bidder.home()), slots);
+                    holding.arrive_by_promise(other, slots);
                     to = Some(other);
-                    swapped.push((bidder, Slots(slots)));
                 }
                 ReleaseMethod::Move { to: other, .. } if arrived => {
                     holding.leave(cell, slots);
@@ -269,9 +279,7 @@ impl Buyers {
                 slots,
             }));
         }
-        let done = Payload::Done(Few(swapped));
-        ctx.tasks.insert(key, Task::Finished(done.clone()));
-        ctx.reply(key, done);
+        ctx.confirm(key);
     }
 
     /// Cancels the concession, because the cell aborted or failed.

@@ -55,6 +55,15 @@ impl Concession {
         (is_offered && self.holder == bidder).then_some(self.bound)
     }
 
+    /// The slots of `bidder` in `cell` that this concession has reserved.
+    pub(crate) fn bound_of(&self, bidder: Bidder, cell: Cell) -> u32 {
+        if (self.holder, self.cell) == (bidder, cell) {
+            self.bound
+        } else {
+            0
+        }
+    }
+
     /// The holder and the cell in which it would get replacement slots.
     pub(crate) fn leads_to(&self) -> Option<(Bidder, Cell)> {
         match self.method {

@@ -8,8 +8,9 @@ use crate::{
     Cell, Money,
     exchange::{
         buyers::cheapest::{Cheapest, Memo},
+        ctx::TRANSFER_ROUNDS,
         view::Views,
-        wire::{HopPrices, LIKED_MAX},
+        wire::{HopPrices, LIKED_MAX, SlotRange},
     },
 };
 
@@ -35,16 +36,14 @@ pub(crate) struct Holding {
     pub(crate) dropping: u32,
     /// The current round.
     round: u64,
-    /// The round of the last change in each cell, for recent changes only.
-    touched: FlatMap<Cell, u64>,
-    /// Unconfirmed transfers to this bidder, by cell and sending region: the slots and the round of
-    /// the latest transfer. They count immediately but may never arrive. An entry lasts until the
-    /// cell reports its count, or for [`PROMISE_ROUNDS`].
-    promised: FlatMap<(Cell, Cell), (u32, u64)>,
+    /// Transfers to this bidder that the cell has not confirmed, by cell and round. They count
+    /// immediately but may never arrive. An entry lasts until the cell reports the same count, or
+    /// for [`PROMISE_ROUNDS`].
+    promised: FlatMap<(Cell, u64), u32>,
 }
 
-/// A failed transfer is reported within this number of rounds.
-const PROMISE_ROUNDS: u64 = 6;
+/// A transfer is sent within a round of its promise, and is then applied or abandoned.
+const PROMISE_ROUNDS: u64 = 1 + TRANSFER_ROUNDS as u64;
 
 /// Slots in one cell.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -54,7 +53,7 @@ struct CellHolding {
     bound: u32,
     /// The release prices last sent to the cell.
     sent: Option<HopPrices>,
-    /// Whether the cell has a new agent that has not confirmed the slots yet.
+    /// Whether the cell has a new agent or may have failed, and has not confirmed the slots since.
     unconfirmed: bool,
 }
 
@@ -79,7 +78,6 @@ impl Holding {
             slots: 0,
             dropping: 0,
             round: 0,
-            touched: FlatMap::new(),
             promised: FlatMap::new(),
         }
     }
@@ -109,14 +107,13 @@ impl Holding {
     /// Number of slots that have no marginal value.
     pub(crate) fn unvalued_slots(&self) -> u32 {
         let valued = u32::try_from(self.table.marginals.len()).unwrap_or(u32::MAX);
-        self.slots.saturating_sub(valued)
+        self.confirmed_slots().saturating_sub(valued)
     }
 
-    /// Returns whether the bidder can be removed: it has no slots, demand or move cost, and no
-    /// recent change that a cell might count differently.
+    /// Returns whether the bidder can be removed: it has no slots, demand or move cost.
     pub(crate) fn is_idle(&self) -> bool {
         let holds = self.slots > 0 || self.held.values().any(|held| held.slots > 0);
-        let settled = self.dropping == 0 && self.touched.is_empty();
+        let settled = self.dropping == 0 && self.promised.is_empty();
         !holds && settled && self.table.marginals.is_empty() && self.move_cost == Money::ZERO
     }
 
@@ -151,17 +148,32 @@ impl Holding {
         self.slots
     }
 
-    /// Starts a round and forgets changes up to round `quiet`.
-    pub(crate) fn begin_round(&mut self, round: u64, quiet: u64) {
-        self.round = round;
-        self.touched.retain(|_, &mut touched| touched > quiet);
-        self.promised
-            .retain(|_, &mut (_, at)| round <= at + PROMISE_ROUNDS);
+    /// The slots that certainly exist. A bidder values its losses by them, or it would give up real
+    /// slots for ones that turn out to be gone.
+    fn confirmed_slots(&self) -> u32 {
+        let unconfirmed = self.held.values().filter(|held| held.unconfirmed);
+        unconfirmed.fold(self.slots, |left, held| left.saturating_sub(held.slots))
     }
 
-    /// Returns whether the slots in `cell` changed recently.
-    pub(crate) fn is_fresh(&self, cell: Cell) -> bool {
-        self.touched.contains_key(&cell)
+    /// The number of slots that may leave their cell while the floor keeps running.
+    ///
+    /// A moved slot stops when its notice ends, but starts only when the notice of the tenant that
+    /// it displaces has ended. The slots of a floor therefore move only to free slots, or to make
+    /// room for another floor.
+    pub(crate) fn movable(&self) -> u32 {
+        if self.table.floor == 0 {
+            return u32::MAX;
+        }
+        let bound: u32 = self.held.values().map(|held| held.bound).sum();
+        self.confirmed_slots()
+            .saturating_sub(self.table.floor.saturating_add(bound))
+    }
+
+    /// Starts a round and forgets old promises.
+    pub(crate) fn begin_round(&mut self, round: u64) {
+        self.round = round;
+        self.promised
+            .retain(|&(_, at), _| round <= at + PROMISE_ROUNDS);
     }
 
     /// The slots held in each cell, sorted by cell.
@@ -184,10 +196,6 @@ impl Holding {
         let open = self.held.iter();
         let open = open.filter(|(_, held)| !held.unconfirmed && held.slots > held.bound);
         open.map(|(&cell, _)| cell)
-    }
-
-    pub(crate) fn bound_in(&self, cell: Cell) -> u32 {
-        self.held.get(&cell).map_or(0, |held| held.bound)
     }
 
     /// Marks the slots in `cell` as unconfirmed or confirmed. Unconfirmed slots are not traded,
@@ -222,7 +230,6 @@ impl Holding {
 
     /// Records the handover of bought slots.
     pub(crate) fn arrive(&mut self, cell: Cell, slots: u32) {
-        self.touched.insert(cell, self.round);
         if slots > 0 {
             self.held
                 .get_or_insert_with(cell, CellHolding::default)
@@ -230,25 +237,37 @@ impl Holding {
         }
     }
 
-    /// Like [`Self::arrive`], for a transfer from region `by` that the cell has not confirmed yet.
-    pub(crate) fn arrive_by_promise(&mut self, (cell, by): (Cell, Cell), slots: u32) {
+    /// Like [`Self::arrive`], for a transfer that the cell has not confirmed yet.
+    pub(crate) fn arrive_by_promise(&mut self, cell: Cell, slots: u32) {
         self.arrive(cell, slots);
-        let promised = self.promised.get_or_insert_with((cell, by), || (0, 0));
-        *promised = (promised.0.saturating_add(slots), self.round);
+        let promised = self.promised.get_or_insert_with((cell, self.round), || 0);
+        *promised = promised.saturating_add(slots);
     }
 
-    /// Cancels up to `slots` slots of an unconfirmed transfer. Returns the number cancelled.
-    pub(crate) fn break_promise(&mut self, of: (Cell, Cell), slots: u32) -> u32 {
-        let promised = self.promised.get_mut(&of);
-        promised.map_or(0, |(promised, _)| {
-            let broken = slots.min(*promised);
-            *promised -= broken;
-            broken
-        })
+    /// The slots in `cell` once its report is adopted. Slots that were promised may exceed `range`.
+    pub(crate) fn corrected(&self, cell: Cell, range: SlotRange) -> u32 {
+        let promised = self.promised.iter().filter(|((at, _), _)| *at == cell);
+        let max = promised.fold(range.max.0, |max, (_, &slots)| max.saturating_add(slots));
+        self.held_in(cell).max(range.min.0).min(max)
     }
 
-    /// Forgets unconfirmed transfers in `cell`, which has reported its count.
-    pub(crate) fn end_promises(&mut self, cell: Cell) {
+    /// Adopts the count that `cell` reports.
+    pub(crate) fn adopt(&mut self, cell: Cell, range: SlotRange) {
+        let (held, count) = (self.held_in(cell), self.corrected(cell, range));
+
+        if count > held {
+            self.buy(count - held);
+            self.arrive(cell, count - held);
+        } else {
+            self.drop_from(cell, held - count);
+        }
+        if count == range.min.0 && range.min == range.max {
+            self.end_promises(cell);
+        }
+        self.set_unconfirmed(cell, false);
+    }
+
+    fn end_promises(&mut self, cell: Cell) {
         self.promised.retain(|&(at, _), _| at != cell);
     }
 
@@ -276,7 +295,6 @@ impl Holding {
         if slots == 0 {
             return;
         }
-        self.touched.insert(cell, self.round);
         let held = self.held.get_or_insert_with(cell, CellHolding::default);
         assert!(slots <= held.slots, "only held slots can leave");
         held.slots -= slots;
@@ -288,7 +306,7 @@ impl Holding {
 
     /// The loss from giving up the `nth` slot from the end, counted from 0, if it is in `cell`.
     pub(crate) fn loss(&self, cell: Cell, nth: u32) -> Money {
-        self.marginal(self.slots.saturating_sub(nth)) - self.cost(cell)
+        self.marginal(self.confirmed_slots().saturating_sub(nth)) - self.cost(cell)
     }
 
     /// The release prices for a slot in `cell`; [`HopPrices::NEVER`] if no slot is free to trade.
@@ -304,12 +322,16 @@ impl Holding {
     pub(crate) fn release_prices_if_held(&self, cell: Cell, views: &Views) -> HopPrices {
         // Skip the slots that a pending trade may take, since that trade ends soon.
         let cost = self.cost(cell);
-        let lost = self.marginal(self.slots.saturating_sub(self.dropping)) - cost + self.move_cost;
+        let lost = self.loss(cell, self.dropping) + self.move_cost;
         let here = cost - self.move_cost;
         let cheapest = self.cheapest(views);
         // The last price is for certificates, which need current asks.
         let elsewhere = [cheapest.steady_outside(cell), cheapest.outside(cell)];
-        let [once, twice] = elsewhere.map(|price| (price - here).min(lost));
+        let mut moved = elsewhere.map(|price| price - here);
+        if self.movable() == 0 {
+            moved = moved.map(|price| price.max(Money::FLOORS));
+        }
+        let [once, twice] = moved.map(|price| price.min(lost));
         HopPrices([lost, once, twice])
     }
 
@@ -358,6 +380,9 @@ impl Holding {
 
     /// The cells closer than `cell`, nearest first, with the delay cost saved per slot.
     pub(crate) fn liked(&self, cell: Cell) -> Vec<(Cell, Money)> {
+        if self.movable() == 0 {
+            return Vec::new();
+        }
         let here = self.cost(cell);
         let nearer = self.costs.iter().filter(|&&(_, cost)| cost < here);
         let mut liked: Vec<(Cell, Money)> = Vec::new();
@@ -384,12 +409,22 @@ impl Holding {
     }
 
     /// The value per second of the held slots, minus delay costs and each cell's `reserve`.
-    /// Excludes the raise of the floor.
-    pub(crate) fn utility(&self, reserve: impl Fn(Cell) -> Money) -> i128 {
-        let slots: usize = self.held.values().map(|held| held.slots as usize).sum();
+    /// Excludes the raise of the floor, and the slots `conceded` in each cell.
+    pub(crate) fn utility(
+        &self,
+        reserve: impl Fn(Cell) -> Money,
+        conceded: impl Fn(Cell) -> u32,
+    ) -> i128 {
+        let kept = self.held.iter().map(|(&cell, held)| {
+            // Only reserved slots can be conceded, which saves the search for all others.
+            let gone = if held.bound > 0 { conceded(cell) } else { 0 };
+            (cell, held.slots.saturating_sub(gone))
+        });
+        let kept: Vec<(Cell, u32)> = kept.collect();
+        let slots: usize = kept.iter().map(|&(_, slots)| slots as usize).sum();
         let sold = self.table.marginals.iter().take(slots);
         let worth: i128 = sold.map(|&worth| i128::from(worth)).sum();
-        let spent = self.held().map(|(cell, slots)| {
+        let spent = kept.iter().map(|&(cell, slots)| {
             i128::from(slots) * i128::from((self.cost(cell) + reserve(cell)).0)
         });
         worth - spent.sum::<i128>()
@@ -399,7 +434,6 @@ impl Holding {
 /// The minimum price change that justifies a message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PriceThreshold {
-    pub(super) percent: u32,
     pub(super) money: Money,
     /// Number of leading prices to compare.
     pub(super) prices: usize,
@@ -409,7 +443,6 @@ impl PriceThreshold {
     #[cfg(test)]
     pub(crate) const fn any() -> Self {
         Self {
-            percent: 0,
             money: Money::ZERO,
             prices: crate::exchange::wire::PRICES,
         }
@@ -419,8 +452,7 @@ impl PriceThreshold {
     pub(crate) fn is_exceeded(&self, old: HopPrices, new: HopPrices) -> bool {
         (0..self.prices).any(|hop| {
             let (old, new) = (old.0[hop], new.0[hop]);
-            let share = Money(old.0.abs().min(new.0.abs())).percent(self.percent);
-            Money((new - old).0.abs()) > share.max(self.money)
+            Money((new - old).0.abs()) > self.money
         })
     }
 }

@@ -47,10 +47,10 @@ impl Buyers {
         if buyer.holding.marginal(next) - least <= gain {
             return false;
         }
-        let Some((cell, price, second)) = buyer.best(&ctx.views) else {
+        let worth = buyer.holding.marginal(next);
+        let Some((cell, price, second)) = buyer.best(&ctx.views, worth >= Money::FLOORS) else {
             return false;
         };
-        let worth = buyer.holding.marginal(next);
         let expected_gain = worth - price;
         // Bids for a floor ignore the backoff.
         if expected_gain <= gain
@@ -107,11 +107,16 @@ impl Buyers {
         let reserve = view.quote.reserve;
         // The freed slot is worth its reserve, unless another holder moves into it.
         let worth = holding.cost(from) + reserve - holding.cost(to) - holding.move_cost;
-        let slots = holding.free_in(from).min(u32::try_from(batch).unwrap_or(0));
-        let origin = Some(Origin {
-            cell: from,
-            reserve,
-        });
+        let mut slots = holding.free_in(from).min(u32::try_from(batch).unwrap_or(0));
+        // Without an origin, no holder offers a swap.
+        let mut origin = None;
+        if holding.movable() > 0 {
+            slots = slots.min(holding.movable());
+            origin = Some(Origin {
+                cell: from,
+                reserve,
+            });
+        }
         let purchase = Purchase {
             cell: to,
             from: Some(from),
@@ -137,12 +142,14 @@ impl Buyers {
         stop: Money,
         origin: Option<Origin>,
     ) -> bool {
+        // A move without an origin is for free slots; see `Bid::is_for_free_slots`.
+        let hops = u8::from(purchase.from.is_none() || origin.is_some());
         let bid = Bid {
             trade: calls::trade(ctx.local.cell, ctx.calls.next()),
             bidder,
             values: Few(values),
             stop,
-            hops: 1,
+            hops,
             path: Few(vec![bidder]),
             origin,
         };
@@ -202,8 +209,13 @@ impl Buyers {
                 // The receiver of this event sets the pause, so the backoff must not grow.
                 buyer.forget_refusals(route);
             }
-            // A busy holder may be available again shortly, so there is no backoff.
-            if vote.is_none_or(|vote| vote.why != VoteReason::Busy) {
+            // A busy holder may be available again shortly, and a silent cell is closed until it
+            // returns. Neither needs a backoff.
+            let is_refused = match vote {
+                Some(vote) => vote.why != VoteReason::Busy,
+                None => !ctx.is_silent(route.1),
+            };
+            if is_refused {
                 buyer.on_refused(route, price);
                 buyer.backoff.on_refused(expected_gain);
             }

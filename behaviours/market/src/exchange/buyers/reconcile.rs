@@ -1,15 +1,17 @@
-//! The region's side of reconciliation: holdings change without a trade after crashes, partitions
-//! and merges.
+//! The holdings of a region are a cache of the cells' books.
 //!
-//! Region and cell track changes through messages and agree as long as no agent fails. The cell's
-//! count comes from signed leases and is authoritative. A region adopts it when the counts differ
-//! while no trade is pending, or when the difference persists (`mismatch.rs`). A new agent recovers
-//! all its holdings this way.
+//! A region changes its counts with each trade that it takes part in. All other changes reach it in
+//! a cell's report, which has absolute counts and a version. The region adopts a report immediately
+//! unless it already reflects a newer version. It never guesses a count, and a new agent recovers
+//! all its holdings from reports.
 //!
-//! A cell also reports lost slots immediately. Otherwise the region would pass them to other
-//! bidders and spread the error, since rounds without trades are rare in a crisis.
+//! Pending trades make a count a range. The cell accounts for those that it knows. The region adds
+//! transfers that were promised to it, and leaves a difference that a pending trade may explain.
 
-use std::{collections::BTreeMap, ops::Bound};
+use std::{
+    collections::BTreeMap,
+    ops::{Bound, RangeBounds},
+};
 
 use super::{Buyers, buyer::Buyer};
 use crate::{
@@ -17,195 +19,100 @@ use crate::{
     exchange::{
         command::Event,
         ctx::ExchangeCtx,
-        wire::{COUNT_MAX, Gone, Renew, Slots},
+        wire::{Renew, SlotRange, Slots},
     },
 };
 
+/// The bidders that a report covers.
+type Covered = (Bound<Bidder>, Bound<Bidder>);
+
 impl Buyers {
-    /// Adopts the counts of a cell's report. Returns the counts that could not be adopted.
+    /// Adopts the counts of a cell's report. Returns those that are still uncertain.
     pub(crate) fn adopt_report(
         &mut self,
         ctx: &mut ExchangeCtx,
         cell: Cell,
         renew: &Renew,
     ) -> Vec<(Bidder, Slots)> {
-        let mut differs = Vec::new();
-        for (bidder, slots) in self.reported_counts(ctx, cell, renew) {
-            let Some(Slots(slots)) = slots else {
-                continue;
-            };
-            if !self.adopt_count(ctx, bidder, cell, slots) {
-                differs.push((bidder, Slots(slots)));
-            } else if let Some(buyer) = self.by_bidder.get_mut(&bidder) {
-                buyer.holding.set_unconfirmed(cell, false);
-            }
-        }
-        differs
+        let after = renew.after.map_or(Bound::Unbounded, Bound::Excluded);
+        let until = match renew.counts.0.last() {
+            Some(&(bidder, _)) if !renew.last => Bound::Included(bidder),
+            Some(_) | None => Bound::Unbounded,
+        };
+        let counts = renew.counts.0.iter().copied();
+        let counts = counts.filter(|(bidder, _)| bidder.home() == ctx.local.cell);
+        let counts = counts.collect();
+        self.adopt_counts(ctx, cell, counts, (after, until))
     }
 
-    /// Adopts the counts of the local book. Bidders that it does not list hold no slots there.
+    /// Adopts the counts of the local book.
     pub(crate) fn adopt_own_counts(
         &mut self,
         ctx: &mut ExchangeCtx,
-        book: Vec<(Bidder, Option<Slots>)>,
+        counts: BTreeMap<Bidder, SlotRange>,
     ) {
-        let own = ctx.local.cell;
-        let holders = self
-            .by_bidder
-            .iter()
-            .filter(|(_, buyer)| buyer.holding.held_in(own) > 0);
-        let mut counts: BTreeMap<_, _> = holders
-            .map(|(&bidder, _)| (bidder, Some(Slots(0))))
-            .collect();
-        counts.extend(book);
-        for (bidder, slots) in counts {
-            if let Some(Slots(slots)) = slots {
-                self.adopt_count(ctx, bidder, own, slots);
+        let all = (Bound::Unbounded, Bound::Unbounded);
+        self.adopt_counts(ctx, ctx.local.cell, counts, all);
+    }
+
+    /// Covered bidders that `counts` omits hold no slots. Returns the uncertain counts.
+    fn adopt_counts(
+        &mut self,
+        ctx: &mut ExchangeCtx,
+        cell: Cell,
+        mut counts: BTreeMap<Bidder, SlotRange>,
+        covered: Covered,
+    ) -> Vec<(Bidder, Slots)> {
+        for (bidder, buyer) in &self.by_bidder {
+            if buyer.holding.held_in(cell) > 0 && covered.contains(bidder) {
+                counts.entry(*bidder).or_default();
             }
         }
-    }
 
-    /// Returns the counts that `renew` reports for local bidders. Bidders in its range that it
-    /// omits hold no slots.
-    fn reported_counts(
-        &self,
-        ctx: &ExchangeCtx,
-        cell: Cell,
-        renew: &Renew,
-    ) -> BTreeMap<Bidder, Option<Slots>> {
-        let mut counts = BTreeMap::new();
-        let after = renew.after.map_or(Bound::Unbounded, Bound::Excluded);
-        let last = renew.counts.0.last().map(|&(bidder, _)| bidder);
-        let until = match last {
-            Some(bidder) if !renew.last => Bound::Included(bidder),
-            Some(_) | None => Bound::Unbounded,
-        };
-        if renew
-            .after
-            .is_none_or(|after| last.is_none_or(|last| after < last))
-        {
-            let in_range = self.by_bidder.range((after, until));
-            let held = in_range.filter(|(_, buyer)| buyer.holding.held_in(cell) > 0);
-            counts.extend(held.map(|(&bidder, _)| (bidder, Some(Slots(0)))));
+        let mut uncertain = Vec::new();
+        for (bidder, range) in counts {
+            if !self.adopt_count(ctx, bidder, cell, range) {
+                uncertain.push((bidder, range.max));
+            }
         }
-        let reported = renew.counts.0.iter();
-        counts.extend(
-            reported
-                .copied()
-                .filter(|(bidder, _)| bidder.home() == ctx.local.cell),
-        );
-        counts
+        uncertain
     }
 
-    /// Adopts a cell's count. Returns `false` if a change is in progress or the limit of bidders is
-    /// reached.
+    /// Adopts a cell's count. Returns whether the holding is then known to equal the book.
     fn adopt_count(
         &mut self,
         ctx: &mut ExchangeCtx,
         bidder: Bidder,
         cell: Cell,
-        slots: u32,
+        mut range: SlotRange,
     ) -> bool {
-        let full = self.by_bidder.len() >= ctx.local.config.bidders_max;
-        let known = self.by_bidder.get(&bidder);
-        let from = known.map_or(0, |buyer| buyer.holding.held_in(cell));
-        if from == slots {
-            self.end_promises(bidder, cell);
-            return true;
-        }
-        let trades = known.map_or(full, |buyer| buyer.trades_in(cell));
-        let fresh = known.is_some_and(|buyer| buyer.holding.is_fresh(cell));
-        let (more, round) = (i64::from(from) - i64::from(slots), ctx.local.round());
-        let waits = fresh && !self.mismatches.persists((bidder, cell), more, round);
-        if trades || waits || ctx.has_pending_transfer(bidder, cell) {
+        let is_full = self.by_bidder.len() >= ctx.local.config.bidders_max;
+        if is_full && !self.by_bidder.contains_key(&bidder) {
             return false;
         }
-        self.mismatches.remove((bidder, cell));
-        // Slots that do not exist cannot be moved.
-        self.abort_moves_from(ctx, bidder, cell);
-        let holding = &mut self
-            .by_bidder
-            .entry(bidder)
-            .or_insert_with(Buyer::unvalued)
-            .holding;
-        if holding.bound_in(cell) > slots {
-            return false;
-        }
-        holding.end_promises(cell);
-        if slots > from {
-            holding.buy(slots - from);
-            holding.arrive(cell, slots - from);
-        } else {
-            holding.drop_from(cell, from - slots);
-        }
-        ctx.local.event(Event::Corrected {
-            bidder,
-            cell,
-            from,
-            to: slots,
-        });
-        true
-    }
-
-    fn end_promises(&mut self, bidder: Bidder, cell: Cell) {
-        if let Some(buyer) = self.by_bidder.get_mut(&bidder) {
-            buyer.holding.end_promises(cell);
-        }
-    }
-
-    /// Adds slots in `cell` that a local bidder received without a purchase.
-    pub(crate) fn gain(&mut self, ctx: &mut ExchangeCtx, bidder: Bidder, cell: Cell, slots: u32) {
-        let full = self.by_bidder.len() >= ctx.local.config.bidders_max;
-        if slots == 0 || full && !self.by_bidder.contains_key(&bidder) {
-            return;
-        }
-        let holding = &mut self
-            .by_bidder
-            .entry(bidder)
-            .or_insert_with(Buyer::unvalued)
-            .holding;
-        let from = holding.held_in(cell);
-        // The count comes from peers.
-        let slots = slots.min(COUNT_MAX.saturating_sub(from));
-        holding.buy(slots);
-        holding.arrive(cell, slots);
-        ctx.local.event(Event::Corrected {
-            bidder,
-            cell,
-            from,
-            to: from + slots,
-        });
-    }
-
-    /// Removes lost slots from a local bidder. Slots in committed trades are left to the next
-    /// reconciliation.
-    ///
-    /// Any peer can order a transfer of slots that it does not have. A failed transfer therefore
-    /// removes at most the slots that this peer promised.
-    pub(crate) fn remove_lost(&mut self, ctx: &mut ExchangeCtx, cell: Cell, gone: Gone) {
-        let Gone {
-            bidder,
-            slots,
-            given,
-        } = gone;
-        let Some(buyer) = self.by_bidder.get_mut(&bidder) else {
-            return;
-        };
-        let slots = given.map_or(slots.0, |by| {
-            buyer.holding.break_promise((cell, by), slots.0)
-        });
-        if slots == 0 {
-            return;
-        }
-        self.abort_moves_from(ctx, bidder, cell);
-        let Some(buyer) = self.by_bidder.get_mut(&bidder) else {
-            return;
-        };
+        let buyer = self.by_bidder.entry(bidder);
+        let buyer = buyer.or_insert_with(|| Buyer::unvalued(ctx.local.round()));
         let from = buyer.holding.held_in(cell);
-        let gone = slots.min(buyer.holding.free_in(cell));
-        if gone > 0 {
-            buyer.holding.drop_from(cell, gone);
-            let to = from - gone;
+        let is_changing = buyer.trades_in(cell) || ctx.is_changing(bidder, cell);
+        let conceded = ctx.conceded(bidder, cell);
+
+        // The book may already show a change that the holding will follow when its trade ends.
+        if range.min.0 > from && is_changing {
+            range.min = Slots(0);
+        }
+        if range.max.0 < from {
+            range.max.0 += conceded;
+        }
+
+        let to = buyer.holding.corrected(cell, range);
+        if to < from {
+            // Slots that do not exist cannot be moved. An abort needs the count that it reserved.
+            self.abort_moves_from(ctx, bidder, cell);
+        }
+        if let Some(buyer) = self.by_bidder.get_mut(&bidder) {
+            buyer.holding.adopt(cell, range);
+        }
+        if to != from {
             ctx.local.event(Event::Corrected {
                 bidder,
                 cell,
@@ -213,36 +120,22 @@ impl Buyers {
                 to,
             });
         }
+
+        // Equal counts may still differ by a change that only one side has applied.
+        range.min == range.max && range.max.0 == to && !is_changing && conceded == 0
     }
 
-    /// Stops trading the slots in `cell` until its new agent has confirmed them.
-    pub(crate) fn mark_unconfirmed(&mut self, cell: Cell) {
+    /// Stops or resumes trading the slots in `cell`. Its next report confirms them too.
+    pub(crate) fn set_unconfirmed(&mut self, cell: Cell, unconfirmed: bool) {
         for buyer in self.by_bidder.values_mut() {
-            buyer.holding.set_unconfirmed(cell, true);
+            buyer.holding.set_unconfirmed(cell, unconfirmed);
         }
     }
 
-    /// Writes off all slots in a failed cell.
+    /// Writes off all slots in a cell that has failed or merged.
     pub(crate) fn lose_cell(&mut self, cell: Cell) {
         for buyer in self.by_bidder.values_mut() {
             buyer.holding.lose(cell);
-        }
-    }
-
-    /// Moves the unreserved holdings in a merged cell to its successor.
-    pub(crate) fn migrate_holdings(&mut self, ctx: &ExchangeCtx, cell: Cell, successor: Cell) {
-        for buyer in self.by_bidder.values_mut() {
-            let slots = buyer.holding.free_in(cell);
-            if slots == 0 {
-                continue;
-            }
-            if successor == ctx.local.cell {
-                // The joining nodes report these slots.
-                buyer.holding.drop_from(cell, slots);
-            } else {
-                buyer.holding.leave(cell, slots);
-                buyer.holding.arrive(successor, slots);
-            }
         }
     }
 }

@@ -39,7 +39,9 @@ impl Buyers {
             };
             let open = |(cell, _, bidder): SwapMove| {
                 let buyer = self.by_bidder.get(&bidder);
-                buyer.map_or(0, |buyer| buyer.holding.free_in(cell))
+                buyer.map_or(0, |buyer| {
+                    buyer.holding.free_in(cell).min(buyer.holding.movable())
+                })
             };
             let slots = open(one).min(open(other));
             let trade = calls::trade(ctx.local.cell, ctx.calls.next());
@@ -48,7 +50,7 @@ impl Buyers {
             for (from, to, bidder) in [one, other] {
                 if let Some(buyer) = self.by_bidder.get_mut(&bidder) {
                     buyer.holding.leave(from, slots);
-                    buyer.holding.arrive_by_promise((to, ctx.local.cell), slots);
+                    buyer.holding.arrive_by_promise(to, slots);
                 }
                 ctx.local.event(Event::Moved(Moved {
                     trade,
@@ -74,6 +76,9 @@ impl Buyers {
         let mut costs: Vec<Option<Money>> = Vec::new();
         for (&bidder, buyer) in self.by_bidder.iter().filter(|_| cells.len() > 1) {
             let holding = &buyer.holding;
+            if holding.movable() == 0 {
+                continue;
+            }
             costs.clear();
             for from in holding.open() {
                 if costs.is_empty() {

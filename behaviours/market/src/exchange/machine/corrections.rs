@@ -1,5 +1,5 @@
-//! Corrections that affect both the book and the local bidders: reconciliation, lost slots, new
-//! agents, and merged or failed cells.
+//! Corrections that affect both the book and the local bidders: reports, new agents, and merged or
+//! failed cells.
 //!
 //! After a merge, all books replace the merged cell with its successor. Slots that a trade has
 //! locked keep the old ID until the trade ends, because the trade refers to them by that ID. Each
@@ -9,14 +9,12 @@ use opus_core::{NodeId, pack::Few};
 
 use super::Market;
 use crate::{
-    Bidder, Cell,
+    Cell,
     exchange::{
         calls::{CallStage, Key},
         command::Event,
-        ctx::QUIET_ROUNDS,
-        seller::PendingTransfer,
         tasks::Task,
-        wire::{Gone, Payload, Renew, SLOTS_MAX},
+        wire::{Payload, Price, Renew, SLOTS_MAX},
     },
 };
 
@@ -26,83 +24,108 @@ impl Market {
         for (cell, successor) in self.recovery.recent_merges(&self.ctx) {
             self.migrate(cell, successor);
         }
-        self.seller.send_scheduled_reports(&mut self.ctx);
         self.seller.expire_silent_regions(&self.ctx);
+        for cell in self.recovery.take_cleared(&self.ctx) {
+            self.buyers.set_unconfirmed(cell, false);
+        }
         for cell in self.recovery.take_failed(&self.ctx) {
             self.write_off(cell);
             self.seller.free_regions(|home| home == cell);
         }
         self.settle_transfers();
         for cell in self.recovery.advance_learning(&self.ctx) {
-            self.seller.mark_disputed(cell);
+            self.seller.mark_outdated(cell);
         }
-        self.seller.report_to_disputed(&mut self.ctx);
+        self.seller.report_to_outdated(&mut self.ctx);
     }
 
-    /// Reconciles the local bidders with the local book. It must run first in a round, when all
-    /// messages to this node itself have been delivered.
+    /// Reports the book to the region `home`, after a change that was no trade.
+    pub(super) fn report(&mut self, home: Cell) {
+        if home == self.ctx.local.cell {
+            self.reconcile_own();
+        } else {
+            self.seller.report_to(&mut self.ctx, home);
+        }
+    }
+
+    /// Lets the local bidders adopt the counts of the local book.
     pub(super) fn reconcile_own(&mut self) {
-        let counts = self.seller.counts(self.ctx.local.cell, u64::MAX);
-        self.buyers.adopt_own_counts(&mut self.ctx, counts);
+        // A message to this node itself may carry a change that only one side has applied.
+        if self.ctx.local.own.is_empty() {
+            let counts = self.seller.counts(self.ctx.local.cell);
+            self.buyers.adopt_own_counts(&mut self.ctx, counts);
+        }
     }
 
-    /// Handles a cell's report unless it is outdated. The reply lists the counts that still differ.
+    /// Adopts a cell's report. One that newer messages have overtaken gets no reply, so the cell
+    /// replaces it.
     pub(super) fn on_renew(&mut self, key: Key, cell: Cell, renew: &Renew) {
-        let mut differs = Vec::new();
-        if self.ctx.local.round().abs_diff(renew.round) < QUIET_ROUNDS {
-            differs = self.buyers.adopt_report(&mut self.ctx, cell, renew);
-            self.recovery.on_report(cell, renew);
+        if !self.ctx.views.advance_book(cell, renew.version) {
+            return;
         }
-        differs.truncate(SLOTS_MAX);
-        self.ctx.reply(key, Payload::Done(Few(differs)));
+        let mut uncertain = self.buyers.adopt_report(&mut self.ctx, cell, renew);
+        self.recovery.on_report(cell, renew);
+
+        uncertain.truncate(SLOTS_MAX);
+        self.ctx.finish(key, Payload::Done(Few(uncertain)));
     }
 
     /// Cancels abandoned transfers and applies all possible ones.
     pub(super) fn settle_transfers(&mut self) {
-        let abandoned = self.seller.take_abandoned(&self.ctx);
-        self.cancel_transfers(&abandoned);
+        self.seller.cancel_abandoned(&mut self.ctx);
         self.seller.apply_transfers(&mut self.ctx);
     }
 
-    fn cancel_transfers(&mut self, transfers: &[PendingTransfer]) {
-        for transfer in transfers {
-            if let Some(gone) = self.seller.cancel_transfer(&mut self.ctx, transfer) {
-                self.notify_loss(gone);
-            }
+    /// Applies a relayed price, which may name a new agent or a new cell.
+    pub(super) fn on_price(&mut self, price: &Price) {
+        let leads = self.ctx.local.leads;
+        if leads && price.cell == self.ctx.local.cell {
+            return;
+        }
+        let is_new = self.ctx.views.get(price.cell).is_none();
+        let old = self.ctx.views.on_price(self.ctx.local.now, price);
+        if leads && let Some(old) = old {
+            self.on_agent_changed(price.cell, old);
+        }
+        if leads && is_new {
+            self.on_new_cell(price);
         }
     }
 
-    /// Notifies a bidder's region that some of its slots in this cell do not exist.
-    pub(super) fn notify_loss(&mut self, gone: Gone) {
-        let home = gone.bidder.home();
-        if home == self.ctx.local.cell {
-            self.buyers.remove_lost(&mut self.ctx, home, gone);
-        } else {
-            self.seller.send_loss(&mut self.ctx, gone);
-        }
-    }
-
-    /// Handles a new agent of `cell`: aborts the old agent's uncommitted requests and schedules a
-    /// report to the new one.
-    pub(super) fn on_agent_changed(&mut self, cell: Cell, old: NodeId) {
+    /// Handles a new agent of `cell`: aborts the old agent's uncommitted requests and reports to
+    /// the new one.
+    fn on_agent_changed(&mut self, cell: Cell, old: NodeId) {
         let pending = self.ctx.tasks.iter().filter(|((peer, _), _)| *peer == old);
         for key in pending.map(|(key, _)| key).collect::<Vec<_>>() {
             self.abort_task(key);
         }
-        let transfers = self.seller.take_transfers_of(old);
-        self.cancel_transfers(&transfers);
+        self.seller.cancel_transfers_of(&mut self.ctx, old);
         // The old agent may already have applied these requests, and then the leases reflect them.
         self.ctx.close_transfers(cell);
-        self.seller.mark_disputed(cell);
-        self.buyers.mark_unconfirmed(cell);
+        self.recovery.on_agent_changed(cell);
+        self.buyers.set_unconfirmed(cell, true);
+        self.report(cell);
+    }
+
+    /// Treats a new cell as the successor of its agent's former cell, whose ID a split has ended.
+    /// Regions would otherwise count the slots of both, and the former region's slots would stay
+    /// unused until they lapse. If the other part keeps the ID, its next price revives the cell.
+    fn on_new_cell(&mut self, price: &Price) {
+        let views = self.ctx.views.iter();
+        let former = views.filter(|(_, view)| {
+            view.agent == price.agent && view.quote.version < price.quote.version
+        });
+        if let Some((cell, _)) = former.max_by_key(|(_, view)| view.quote.version) {
+            self.on_merged(cell, price.cell);
+        }
     }
 
     /// Contacts a cell that has left the hierarchy, to find out whether it is alive.
     pub(super) fn on_missing(&mut self, cell: Cell) {
         let known = self.ctx.views.get(cell).is_some();
         if self.ctx.local.leads && cell != self.ctx.local.cell && known {
-            self.recovery.suspect(&self.ctx, cell);
-            self.seller.report_to(&mut self.ctx, cell);
+            self.suspect(cell);
+            self.report(cell);
         }
     }
 
@@ -111,9 +134,14 @@ impl Market {
     /// slots would count forever.
     pub(super) fn on_other_answer(&mut self, serial: u64, asked: Cell, from: NodeId) {
         if self.ctx.views.agent(asked) == Some(from) {
-            self.recovery.suspect(&self.ctx, asked);
+            self.suspect(asked);
             self.lose_call(serial);
         }
+    }
+
+    fn suspect(&mut self, cell: Cell) {
+        self.recovery.suspect(&self.ctx, cell);
+        self.buyers.set_unconfirmed(cell, true);
     }
 
     /// Writes off a silent cell: its price, the pending requests to it, and the slots held there.
@@ -126,8 +154,8 @@ impl Market {
         self.buyers.lose_cell(silent);
     }
 
-    /// Migrates the local slots of `cell`'s bidders, and the slots of local bidders in `cell`, to
-    /// the successor. The books are authoritative, and reconciliation repairs any difference.
+    /// Passes the local slots of `cell`'s bidders to the successor. The slots of local bidders in
+    /// `cell` count again once the cell that has their nodes reports them.
     pub(super) fn on_merged(&mut self, cell: Cell, successor: Cell) {
         if !self.recovery.record_merge(&self.ctx, cell, successor) {
             return;
@@ -140,10 +168,10 @@ impl Market {
     }
 
     fn migrate(&mut self, cell: Cell, successor: Cell) {
-        for (bidder, slots) in self.seller.migrate_holders(&self.ctx, cell, successor) {
-            self.buyers.gain(&mut self.ctx, bidder, successor, slots);
+        if self.seller.migrate_holders(cell, successor) {
+            self.report(successor);
         }
-        self.buyers.migrate_holdings(&self.ctx, cell, successor);
+        self.buyers.lose_cell(cell);
         // This comes last, because a bidder whose request fails trades again immediately.
         self.fail_requests(cell);
     }
@@ -166,14 +194,6 @@ impl Market {
             self.abort_task(key);
         }
     }
-
-    /// Adds remote slots that a local bidder inherited.
-    pub(super) fn on_inherited(&mut self, bidder: Bidder, cell: Cell, slots: u32) {
-        let is_local = self.ctx.local.leads && bidder.home() == self.ctx.local.cell;
-        if is_local && cell != self.ctx.local.cell && self.ctx.views.get(cell).is_some() {
-            self.buyers.gain(&mut self.ctx, bidder, cell, slots);
-        }
-    }
 }
 
 #[cfg(test)]
@@ -184,10 +204,10 @@ mod tests {
 
     use super::*;
     use crate::{
-        Money, Region,
+        Bidder, Money, Region,
         exchange::{
             Command, Config, Lead,
-            wire::{Price, Quote, RATES},
+            wire::{Quote, RATES},
         },
     };
 

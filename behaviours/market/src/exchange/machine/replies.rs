@@ -47,7 +47,7 @@ impl Market {
                     .on_share_vote(&mut self.ctx, &self.buyers, key, at, vote);
             }
             Caller::Concession(key) => self.buyers.on_move_vote(&mut self.ctx, key, vote),
-            Caller::Notification | Caller::Hint => {}
+            Caller::Notification | Caller::Report => {}
         }
     }
 
@@ -55,25 +55,24 @@ impl Market {
         let Some(call) = self.ctx.calls.get(serial) else {
             return;
         };
-        let caller = call.caller;
+        let (caller, to) = (call.caller, call.to);
         if call.stage != CallStage::Committed
-            && !matches!(caller, Caller::Notification | Caller::Hint)
+            && !matches!(caller, Caller::Notification | Caller::Report)
         {
             return;
         }
-        let call = self.ctx.close_call(serial);
+        self.ctx.close_call(serial);
         let may_buy = self.may_buy();
         match caller {
             Caller::Purchase => {
                 self.buyers
                     .on_purchase_done(&mut self.ctx, may_buy, serial, swapped);
             }
-            Caller::Sale(key, at) => self.seller.on_share_done(&mut self.ctx, key, at, swapped),
             Caller::Concession(key) => self.buyers.leave(&mut self.ctx, key, true),
-            Caller::Notification => {}
-            Caller::Hint => {
-                if let Some(call) = call {
-                    self.seller.on_report_result(&call, !swapped.is_empty());
+            Caller::Sale(..) | Caller::Notification => {}
+            Caller::Report => {
+                if !swapped.is_empty() {
+                    self.seller.mark_outdated(to);
                 }
             }
         }
@@ -84,7 +83,7 @@ impl Market {
             return;
         };
         let (caller, to, since) = (call.caller, call.to, call.since);
-        let transfers = matches!(call.body, Payload::Give(_) | Payload::Gone(_));
+        let transfers = matches!(call.body, Payload::Give(_));
         if transfers && self.ctx.is_transfer_stale(to, since) {
             self.ctx.close_call(serial);
             return;
@@ -92,14 +91,16 @@ impl Market {
         if self.ctx.local.now < call.until {
             return self.ctx.send_call(serial);
         }
-        if caller == Caller::Hint {
-            if let Some(call) = self.ctx.close_call(serial) {
-                self.seller.on_report_result(&call, true);
-            }
-            return;
+        if caller == Caller::Report {
+            self.ctx.close_call(serial);
+            return self.seller.mark_outdated(to);
         }
         if call.stage != CallStage::Committed && caller != Caller::Notification {
             self.ctx.abort_call(serial);
+            if self.ctx.is_silent(to) {
+                // Its last price would attract more bids, and lower the local release prices.
+                self.ctx.views.close(to);
+            }
             return self.deliver_vote(caller, serial, None);
         }
         if self.ctx.is_silent(to) {
@@ -114,23 +115,21 @@ impl Market {
     }
 
     /// Fails a request whose receiver crashed or was replaced. A committed trade continues without
-    /// it, and reconciliation corrects the counts.
+    /// it, and the next report corrects the counts.
     pub(super) fn lose_call(&mut self, serial: u64) {
         let Some(call) = self.ctx.close_call(serial) else {
             return;
         };
         match (call.caller, call.stage) {
             (Caller::Purchase, CallStage::Committed) => self.buyers.on_purchase_lost(serial),
-            (Caller::Sale(key, at), CallStage::Committed) => {
-                self.seller.on_share_done(&mut self.ctx, key, at, &[]);
-            }
+            (Caller::Sale(..), CallStage::Committed) => self.seller.mark_outdated(call.to),
             (Caller::Concession(key), CallStage::Committed) => {
                 self.buyers.leave(&mut self.ctx, key, false);
             }
             (caller, CallStage::Asked | CallStage::Voted) => {
                 self.deliver_vote(caller, serial, None);
             }
-            (Caller::Notification | Caller::Hint, CallStage::Committed) => {}
+            (Caller::Notification | Caller::Report, CallStage::Committed) => {}
         }
     }
 

@@ -32,12 +32,10 @@ impl Market {
         self.ctx.calls.begin(self.ctx.local.first_number());
         self.seller.open(&mut self.ctx, lead.book);
 
-        // The initial state counts as known to all cells; only later changes are recent.
-        let round = self.ctx.local.round() + 1;
+        let round = self.ctx.local.round();
         let knows_holdings = lead.held.is_some();
         self.buyers.restore(lead.held.unwrap_or_default(), round);
         self.seller.price(&mut self.ctx, &self.buyers);
-        self.seller.set_round(round);
         if !knows_holdings {
             self.recovery.start_learning(&self.ctx);
             self.reconcile_own();
@@ -74,8 +72,6 @@ impl Market {
         self.reconcile_own();
         self.ask_outcomes();
         let round = self.ctx.local.round();
-        self.seller.set_round(round + 1);
-        self.seller.reset_notices();
         self.seller.fix_epoch_price(&self.ctx, &self.buyers);
         self.repair();
 
@@ -147,7 +143,7 @@ impl Market {
         }
     }
 
-    /// Publishes the certificate, reconciles all regions and removes unused state.
+    /// Publishes the certificate, reports to all regions and removes unused state.
     pub(super) fn on_epoch(&mut self) {
         let certificate = self.seller.certificate(&self.ctx, &self.buyers);
         self.ctx.local.event(Event::Certified(certificate));
@@ -166,13 +162,13 @@ impl Market {
 
     /// Removes idle bidders and long-silent cells, so that old entries never fill the limits.
     fn forget(&mut self) {
-        self.buyers.forget_idle(&self.ctx);
+        self.buyers.forget_idle();
         let called = self.ctx.calls.cells();
         let lasts = self.ctx.local.config.round * FORGET_ROUNDS;
         self.ctx
             .views
             .forget(self.ctx.local.now, lasts, |cell| called.contains(&cell));
-        self.seller.forget_disputes(&self.ctx);
+        self.seller.forget_outdated(&self.ctx);
         let views = &self.ctx.views;
         self.ctx
             .tasks

@@ -8,7 +8,7 @@ use crate::{
     Bidder, Cell, Money,
     exchange::{
         Limit,
-        wire::{Give, HOPS, HopPrices, LIKED_MAX, Origin, PRICES, ReleaseOffer, Savings, Slots},
+        wire::{Give, HOPS, HopPrices, LIKED_MAX, Origin, PRICES, ReleaseOffer, Savings},
     },
 };
 
@@ -19,8 +19,6 @@ pub(crate) struct Book {
     pub(crate) reserve: Money,
     /// Limits for applications that some nodes do not serve.
     pub(crate) limits: BTreeMap<OverlayId, Limit>,
-    /// The current round, counted from 1.
-    pub(crate) round: u64,
     /// At most one holder per slot.
     holders: BTreeMap<Bidder, Holder>,
     /// Sum over all holders.
@@ -49,8 +47,6 @@ struct Holder {
     slots: u32,
     /// Slots that a trade has requested and locked.
     locked: u32,
-    /// The round in which the count last changed.
-    touched: u64,
     release_prices: HopPrices,
     /// The number of the request that carried the release prices. Older requests are ignored.
     serial: u64,
@@ -62,7 +58,6 @@ impl Default for Holder {
         Self {
             slots: 0,
             locked: 0,
-            touched: 0,
             release_prices: HopPrices::NEVER,
             serial: 0,
             liked: Vec::new(),
@@ -111,25 +106,12 @@ impl Book {
             .map(|(&bidder, holder)| (bidder, holder.slots))
     }
 
-    /// The slots of each bidder of `home`, in ascending order. A count is `None` if it changed
-    /// after round `quiet` or a trade may change it.
-    pub(crate) fn counts(
-        &self,
-        home: Cell,
-        quiet: u64,
-    ) -> impl Iterator<Item = (Bidder, Option<Slots>)> {
-        let matching = self
-            .holders
-            .iter()
-            .filter(move |(bidder, _)| bidder.home() == home);
-        matching.map(move |(&bidder, holder)| {
-            let still = holder.locked == 0 && holder.touched <= quiet;
-            (bidder, still.then_some(Slots(holder.slots)))
-        })
-    }
-
     pub(crate) fn holds(&self, bidder: Bidder) -> bool {
         self.holders.contains_key(&bidder)
+    }
+
+    pub(crate) fn slots_of(&self, bidder: Bidder) -> u32 {
+        self.holders.get(&bidder).map_or(0, |holder| holder.slots)
     }
 
     /// Slots of `bidder` that no trade has locked.
@@ -187,7 +169,6 @@ impl Book {
         if slots > 0 {
             let holder = self.holders.entry(bidder).or_default();
             holder.slots += slots;
-            holder.touched = self.round;
             self.changes += 1;
             self.held += slots;
             self.unblocked = true;
@@ -204,7 +185,6 @@ impl Book {
             return;
         };
         holder.slots -= slots;
-        holder.touched = self.round;
         self.changes += 1;
         if holder.slots == 0 {
             self.holders.remove(&bidder);

@@ -67,7 +67,7 @@ impl Seller {
                 .epoch_prices
                 .fixed
                 .map(|price| self.price_or_reserve(price)),
-            utility: buyers.utility(&ctx.views),
+            utility: buyers.utility(ctx),
             bounds: std::array::from_fn(|at| self.bound_at(ctx, buyers, at)),
         }
     }

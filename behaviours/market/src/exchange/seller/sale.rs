@@ -1,9 +1,6 @@
 //! The state of one sale.
 
-use crate::{
-    Bidder, Cell, Money,
-    exchange::wire::{Bid, HopPrices, Slots},
-};
+use crate::{Bidder, Cell, Money, exchange::wire::Bid};
 
 /// A bid that this cell is handling.
 #[derive(Debug)]
@@ -28,11 +25,6 @@ pub(super) enum SaleStage {
     Asking,
     /// The cell voted yes in this round.
     Offered { round: u64 },
-    /// The buyer committed to `slots` slots, and some holders have not confirmed yet.
-    Sold {
-        slots: u32,
-        release_prices: HopPrices,
-    },
 }
 
 /// A holder's part in a sale.
@@ -44,14 +36,14 @@ pub(super) struct HolderShare {
     /// Slots locked in the book for this sale.
     pub(super) asked: u32,
     pub(super) costs: Vec<Money>,
-    /// Whether a reply is outstanding.
+    /// Whether its vote is outstanding.
     pub(super) waiting: bool,
     /// Whether another trade had reserved the holder's slots.
     pub(super) busy: bool,
     /// Slots that the holder releases.
     pub(super) given: u32,
-    /// Released slots whose holder moves to the origin of the buyer's move.
-    pub(super) swapped: Vec<(Bidder, Slots)>,
+    /// Whether the holder moves to the origin of the buyer's move.
+    pub(super) swaps: bool,
 }
 
 impl Sale {

@@ -17,10 +17,7 @@ use crate::{
         calls::{Caller, Key, Timeout},
         ctx::ExchangeCtx,
         tasks::{Task, Tasks},
-        wire::{
-            ASKED_MAX, Bid, Commit, HopPrices, Payload, Prepare, SLOTS_MAX, Slots, Vote,
-            VoteReason, worthwhile,
-        },
+        wire::{Bid, Commit, HopPrices, Payload, Prepare, Slots, Vote, VoteReason, worthwhile},
     },
 };
 
@@ -61,10 +58,13 @@ impl Seller {
             ctx.tasks.insert(key, Task::Sale(Box::new(sale)));
             return self.offer(ctx, buyers, key);
         }
+        if sale.bid.is_for_free_slots() {
+            return self.refuse_bid(ctx, buyers, key, VoteReason::Short);
+        }
         self.refresh_local_prices(ctx, buyers);
         let hops = usize::from(sale.bid.hops);
         let (path, origin) = (&sale.bid.path.0, sale.bid.origin);
-        let many = ctx.local.config.candidates_max;
+        let many = ctx.local.config.candidates_max.max(sale.bid.values.0.len());
         sale.rest = self.book.candidates(hops, best - gain, path, origin, many);
         if let Some(limit) = limit {
             sale.rest
@@ -81,6 +81,7 @@ impl Seller {
             why,
             quote,
             release_prices: None,
+            swaps: false,
         };
         ctx.reply(key, Payload::Vote(Box::new(vote)));
     }
@@ -91,7 +92,16 @@ impl Seller {
         let Some(sale) = ctx.tasks.sale(key) else {
             return;
         };
-        let many = sale.bid.values.0.len().min(ASKED_MAX).min(sale.rest.len());
+        // Floors are asked only after all others have refused.
+        let others = sale
+            .rest
+            .iter()
+            .take_while(|(cost, _)| *cost < Money::FLOORS);
+        let many = match others.count() {
+            0 => sale.rest.len(),
+            others => others,
+        };
+        let many = many.min(sale.bid.values.0.len());
         let rest = sale.rest.split_off(many);
         let holders = std::mem::replace(&mut sale.rest, rest);
         let limit = stop_price(&sale.bid, &holders, &sale.rest, ctx.local.config.gain_min);
@@ -123,7 +133,7 @@ impl Seller {
                     waiting: true,
                     busy: false,
                     given: 0,
-                    swapped: Vec::new(),
+                    swaps: false,
                 });
             }
         }
@@ -149,6 +159,7 @@ impl Seller {
         if let Some(vote) = vote {
             share.costs.clone_from(&vote.costs.0);
             share.costs.truncate(share.asked as usize);
+            share.swaps = vote.swaps;
             share.busy = share.costs.is_empty() && vote.why == VoteReason::Busy;
             if let Some(release_prices) = vote.release_prices {
                 self.book.set_release_prices(share.holder, release_prices);
@@ -234,12 +245,13 @@ impl Seller {
             why: VoteReason::Short,
             quote: Some(quote),
             release_prices: None,
+            swaps: false,
         };
         ctx.reply(key, Payload::Vote(Box::new(vote)));
     }
 
-    /// Commits the cheapest slots of the offer. The last cell in the chain hands over first, so no
-    /// holder leaves before it has a replacement.
+    /// Commits the cheapest slots of the offer. The book changes in the same step that tells the
+    /// holders and the buyer, so a crash of this agent leaves the sale either whole or undone.
     pub(crate) fn on_sale_commit(&mut self, ctx: &mut ExchangeCtx, key: Key, commit: Commit) {
         let Some(sale) = ctx.tasks.sale(key) else {
             return;
@@ -254,80 +266,32 @@ impl Seller {
         if slots == 0 {
             return self.abort_sale(ctx, key);
         }
-        let release_prices = commit.release_prices;
-        sale.stage = SaleStage::Sold {
-            slots,
-            release_prices,
-        };
         sale.offer.truncate(slots as usize);
         for share in &mut sale.shares {
             share.given = 0;
         }
         for at in sale.offer.iter().filter_map(|&(_, at)| at) {
             sale.shares[at].given += 1;
-            sale.shares[at].waiting = true;
         }
-        let givers = sale.shares.iter().filter(|share| share.given > 0);
-        let commits: Vec<_> = givers.map(|share| (share.call, share.given)).collect();
         self.unlock_unused(ctx, key);
-        for (call, slots) in commits {
-            ctx.commit_call(call, slots, HopPrices::NEVER);
-        }
-        self.hand_over(ctx, key);
-    }
+        let Some(Task::Sale(sale)) = ctx.tasks.remove(key) else {
+            return;
+        };
 
-    /// Records that a holder has released its slots. A silent holder counts as done, with no
-    /// `swapped` slots.
-    pub(crate) fn on_share_done(
-        &mut self,
-        ctx: &mut ExchangeCtx,
-        key: Key,
-        at: usize,
-        swapped: &[(Bidder, Slots)],
-    ) {
-        let Some(sale) = ctx.tasks.sale(key) else {
-            return;
-        };
-        if let Some(share) = sale.shares.get_mut(at) {
-            share.waiting = false;
-            share.swapped = swapped.to_vec();
-        }
-        self.hand_over(ctx, key);
-    }
-
-    /// Hands the slots to the buyer once all holders have released them.
-    fn hand_over(&mut self, ctx: &mut ExchangeCtx, key: Key) {
-        let Some(sale) = ctx.tasks.sale(key) else {
-            return;
-        };
-        let SaleStage::Sold {
-            slots,
-            release_prices,
-        } = sale.stage
-        else {
-            return;
-        };
-        if sale.shares.iter().any(|share| share.waiting) {
-            return;
-        }
-        let buyer = sale.bid.bidder;
-        self.book.unreserve(sale.free);
         let mut swapped = Vec::new();
-        for share in &mut sale.shares {
+        for share in sale.shares.iter().filter(|share| share.given > 0) {
             self.book.unlock(share.holder, share.given);
             self.book.take(share.holder, share.given);
-            swapped.append(&mut share.swapped);
+            ctx.commit_call(share.call, share.given, HopPrices::NEVER);
+            if share.swaps {
+                swapped.push((share.holder, Slots(share.given)));
+            }
         }
-        swapped.truncate(SLOTS_MAX);
-        self.book.add(buyer, slots);
-        self.book.set_release_prices(buyer, release_prices);
-        if ctx.views.agent(buyer.home()) != Some(key.0) {
-            // The buyer's agent has changed, and the new one may not know about this trade.
-            self.disputed.insert(buyer.home());
-        }
-        let done = Payload::Done(Few(swapped));
-        ctx.tasks.insert(key, Task::Finished(done.clone()));
-        ctx.reply(key, done);
+        self.book.unreserve(sale.free);
+        self.book.add(sale.bid.bidder, slots);
+        self.book
+            .set_release_prices(sale.bid.bidder, commit.release_prices);
+        ctx.finish(key, Payload::Done(Few(swapped)));
     }
 
     /// Cancels the sale, because the buyer aborted or failed.
@@ -335,9 +299,6 @@ impl Seller {
         let Some(sale) = ctx.tasks.sale(key) else {
             return;
         };
-        if matches!(sale.stage, SaleStage::Sold { .. }) {
-            return;
-        }
         let calls: Vec<_> = sale.shares.iter().map(|share| share.call).collect();
         for share in &sale.shares {
             self.book.unlock(share.holder, share.asked);

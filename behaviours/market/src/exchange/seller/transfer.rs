@@ -3,27 +3,20 @@
 //!
 //! Transfers may arrive out of order: a bidder may pass on a slot before the cell knows that it
 //! received it. A transfer therefore waits until its slots are available. The region repeats it for
-//! two rounds. If the slots never arrive, reconciliation corrects both sides.
+//! two rounds. If the slots never arrive, the cell reports its counts to both regions.
 
 use opus_core::{NodeId, pack::Few};
 
 use super::{PendingTransfer, Seller};
-use crate::{
-    Bidder,
-    exchange::{
-        calls::Key,
-        ctx::ExchangeCtx,
-        tasks::Task,
-        wire::{Give, Gone, Payload},
-    },
+use crate::exchange::{
+    calls::Key,
+    ctx::ExchangeCtx,
+    tasks::Task,
+    wire::{Give, Payload},
 };
 
 /// Pending transfers. Overflow: the newest is dropped, and its sender repeats it.
 const PENDING_MAX: usize = 1_024;
-
-/// Failed transfers per round whose recipients are notified immediately. Overflow: the others find
-/// out by reconciliation.
-const NOTICES_MAX: u32 = 64;
 
 impl Seller {
     /// Queues a transfer. Returns whether it is new.
@@ -72,58 +65,36 @@ impl Seller {
             .set_pending(self.transfers.iter().map(|pending| pending.give));
     }
 
-    /// Removes the transfers that their senders no longer repeat.
-    pub(crate) fn take_abandoned(&mut self, ctx: &ExchangeCtx) -> Vec<PendingTransfer> {
+    /// Cancels the transfers that their senders no longer repeat.
+    pub(crate) fn cancel_abandoned(&mut self, ctx: &mut ExchangeCtx) {
         let (now, round) = (ctx.local.now, ctx.local.config.round);
         let is_repeated = |pending: &PendingTransfer| {
             ctx.tasks.is_new(pending.key) && now - pending.repeated <= round
         };
-        self.transfers
-            .extract_if(.., |pending| !is_repeated(pending))
-            .collect()
+        let abandoned = self.transfers.extract_if(.., |it| !is_repeated(it));
+        for transfer in abandoned.collect::<Vec<_>>() {
+            self.cancel_transfer(ctx, &transfer);
+        }
     }
 
-    /// Removes the transfers that `agent` sent.
-    pub(crate) fn take_transfers_of(&mut self, agent: NodeId) -> Vec<PendingTransfer> {
-        self.transfers
-            .extract_if(.., |pending| pending.key.0 == agent)
-            .collect()
+    /// Cancels the transfers that `agent` sent.
+    pub(crate) fn cancel_transfers_of(&mut self, ctx: &mut ExchangeCtx, agent: NodeId) {
+        let sent = self.transfers.extract_if(.., |it| it.key.0 == agent);
+        for transfer in sent.collect::<Vec<_>>() {
+            self.cancel_transfer(ctx, &transfer);
+        }
     }
 
-    /// Cancels a removed transfer for good, even if a duplicate still arrives.
-    ///
-    /// The sending region disagrees with the book and is scheduled for reconciliation. The
-    /// recipient has counted the slots since the commit, so the result is a loss notice for its
-    /// region.
-    pub(crate) fn cancel_transfer(
-        &mut self,
-        ctx: &mut ExchangeCtx,
-        transfer: &PendingTransfer,
-    ) -> Option<Gone> {
+    /// Cancels a removed transfer for good, even if a duplicate still arrives. The regions of its
+    /// sender and of its recipient have both counted it.
+    fn cancel_transfer(&mut self, ctx: &mut ExchangeCtx, transfer: &PendingTransfer) {
         let PendingTransfer { key, give, .. } = *transfer;
-        let (from, slots) = (give.bidder.home(), give.slots);
         if ctx.tasks.is_new(key) {
             ctx.tasks
                 .insert(key, Task::Finished(Payload::Done(Few::default())));
         }
-        self.disputed.insert(from);
-        let own = ctx.local.cell;
-        let is_reachable = |to: &Bidder| to.home() == own || !ctx.is_silent(to.home());
-        let bidder = give.to.filter(is_reachable)?;
-        if self.notices_sent >= NOTICES_MAX {
-            return None;
-        }
-        self.notices_sent += 1;
-        let given = Some(from);
-        Some(Gone {
-            bidder,
-            slots,
-            given,
-        })
-    }
-
-    /// Restarts the limit of [`NOTICES_MAX`] for a new round.
-    pub(crate) const fn reset_notices(&mut self) {
-        self.notices_sent = 0;
+        let homes = [give.bidder].into_iter().chain(give.to).map(|it| it.home());
+        let known = homes.filter(|&home| ctx.views.get(home).is_some());
+        self.outdated.extend(known);
     }
 }

@@ -49,20 +49,27 @@ fn vote() -> Vote {
         why: VoteReason::Busy,
         quote: Some(quote),
         release_prices: Some(PRICES_SAMPLE),
+        swaps: true,
     }
 }
 
-fn payloads() -> [Payload; 11] {
+fn payloads() -> [Payload; 10] {
     let offer = ReleaseOffer {
         bidder: bidder(3),
         release_prices: PRICES_SAMPLE,
         liked: Few(vec![(Cell(4), Money(5))]),
     };
     let renew = Renew {
-        round: 3,
+        version: 3,
         after: Some(bidder(4)),
         last: true,
-        counts: Few(vec![(bidder(5), Some(Slots(6))), (bidder(7), None)]),
+        counts: Few(vec![(
+            bidder(5),
+            SlotRange {
+                min: Slots(6),
+                max: Slots(7),
+            },
+        )]),
     };
 
     [
@@ -89,11 +96,6 @@ fn payloads() -> [Payload; 11] {
         Payload::Abort,
         Payload::Done(Few(vec![(bidder(3), Slots(4))])),
         Payload::Outcome,
-        Payload::Gone(Gone {
-            bidder: bidder(3),
-            slots: Slots(4),
-            given: Some(Cell(5)),
-        }),
     ]
 }
 
@@ -103,6 +105,7 @@ fn messages_keep_their_golden_bytes() {
         cell: Cell(1),
         serial: 300,
         floor: 2,
+        version: 3,
         body: Payload::Abort,
     };
 

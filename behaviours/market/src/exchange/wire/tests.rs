@@ -59,6 +59,7 @@ fn message(body: Payload) -> Message {
         cell: Cell(u64::MAX),
         serial: u64::MAX,
         floor: u64::MAX,
+        version: u64::MAX,
         body,
     }
 }
@@ -83,12 +84,16 @@ fn longest() -> Vec<Message> {
     let many = BIDDERS_MAX as u64;
     let offers = (0..RELEASE_OFFERS_MAX as u64).map(exit).collect();
     let slots = Slots(COUNT_MAX);
+    let range = SlotRange {
+        min: slots,
+        max: slots,
+    };
     let bodies = [
         Payload::ReleaseReport(ReleaseReport {
             unserved_bid: Money::NEVER,
             offers: Few(offers),
         }),
-        Payload::Bid(Box::new(bid(all.0.clone(), 1))),
+        Payload::Bid(Box::new(bid(all.0.clone(), 0))),
         Payload::Prepare(Box::new(Prepare {
             bid: bid(all.0.clone(), 0),
             holder: bidder(9),
@@ -99,16 +104,17 @@ fn longest() -> Vec<Message> {
             slots,
         }),
         Payload::Renew(Renew {
-            round: u64::MAX,
+            version: u64::MAX,
             after: Some(bidder(0)),
             last: false,
-            counts: Few((0..many).map(|app| (bidder(app), Some(slots))).collect()),
+            counts: Few((0..many).map(|app| (bidder(app), range)).collect()),
         }),
         Payload::Vote(Box::new(Vote {
             costs: all,
             why: VoteReason::Epoch,
             quote: Some(quote),
             release_prices: Some(prices),
+            swaps: false,
         })),
         Payload::Commit(Commit {
             slots,
@@ -117,11 +123,6 @@ fn longest() -> Vec<Message> {
         Payload::Done(Few(vec![(bidder(3), slots); SLOTS_MAX])),
         Payload::Abort,
         Payload::Outcome,
-        Payload::Gone(Gone {
-            bidder: bidder(1),
-            slots,
-            given: Some(bidder(2).home()),
-        }),
     ];
     bodies.map(message).to_vec()
 }
@@ -148,6 +149,7 @@ fn rejects_ascending_values_and_descending_costs() {
         why: VoteReason::Short,
         quote: None,
         release_prices: None,
+        swaps: false,
     };
     for body in [
         Payload::Bid(Box::new(rising)),
@@ -182,7 +184,9 @@ proptest! {
 
 #[test]
 fn rejects_path_without_room_for_next_holders() {
-    let mut bid = bid(vec![Money(1)], 1);
+    let moving = bid(vec![Money(1)], 1);
+    assert!(message(Payload::Bid(Box::new(moving))).check().is_err());
+    let mut bid = bid(vec![Money(1)], 0);
     assert!(message(Payload::Bid(Box::new(bid.clone()))).check().is_ok());
     bid.path.0.push(bidder(99));
     let mut offered = message(Payload::Bid(Box::new(bid.clone())));

@@ -4,7 +4,7 @@ use opus_core::{NodeId, Time};
 use proptest::prelude::*;
 
 use super::*;
-use crate::exchange::wire::{Price, Quote};
+use crate::exchange::wire::{Price, Quote, Slots};
 
 const HERE: Cell = Cell(1);
 const THERE: Cell = Cell(2);
@@ -94,34 +94,43 @@ fn bought_slots_count_immediately_but_move_only_after_handover() {
     assert_eq!((holding.slots(), holding.held_in(HERE)), (1, 1));
 }
 
+const fn range(min: u32, max: u32) -> SlotRange {
+    SlotRange {
+        min: Slots(min),
+        max: Slots(max),
+    }
+}
+
 #[test]
-fn failed_transfer_removes_only_recently_promised_slots() {
+fn adopts_the_nearest_count_within_a_reported_range() {
     let (mut holding, _) = holding(&[100, 80, 60], [1, 20]);
-    let (by, other) = (Cell(7), Cell(8));
-    holding.begin_round(10, 7);
-    holding.buy(3);
-    holding.arrive(HERE, 1);
-    holding.arrive_by_promise((HERE, by), 2);
-    assert_eq!(holding.held_in(HERE), 3);
-    let mut broken = |of| holding.break_promise(of, 9);
-    assert_eq!([(HERE, other), (THERE, by)].map(&mut broken), [0, 0]);
-    assert_eq!([(HERE, by), (HERE, by)].map(&mut broken), [2, 0]);
-    holding.arrive_by_promise((HERE, by), 2);
-    holding.begin_round(10 + PROMISE_ROUNDS, 13);
-    assert_eq!(holding.break_promise((HERE, by), 1), 1);
-    holding.begin_round(11 + PROMISE_ROUNDS, 14);
-    assert_eq!(
-        holding.break_promise((HERE, by), 1),
-        0,
-        "the transfer is final by now"
-    );
-    holding.arrive_by_promise((HERE, by), 1);
-    holding.end_promises(HERE);
-    assert_eq!(
-        holding.break_promise((HERE, by), 1),
-        0,
-        "the cell has reported its count"
-    );
+    let counts = [(2, 5), (1, 3), (0, 1), (4, 4), (0, 0)].map(|(min, max)| {
+        holding.adopt(HERE, range(min, max));
+        (holding.held_in(HERE), holding.slots())
+    });
+    assert_eq!(counts, [(2, 2), (2, 2), (1, 1), (4, 4), (0, 0)]);
+}
+
+#[test]
+fn promised_slots_count_until_they_are_confirmed_or_overdue() {
+    let (mut holding, _) = holding(&[100, 80, 60], [1, 20]);
+    holding.begin_round(10);
+    holding.buy(4);
+    holding.arrive(HERE, 2);
+    holding.arrive_by_promise(HERE, 2);
+
+    holding.begin_round(10 + PROMISE_ROUNDS);
+    holding.adopt(HERE, range(1, 1));
+    assert_eq!(holding.held_in(HERE), 3, "one of the others is lost");
+    holding.begin_round(11 + PROMISE_ROUNDS);
+    holding.adopt(HERE, range(1, 1));
+    assert_eq!(holding.held_in(HERE), 1, "the transfer has failed");
+
+    holding.buy(1);
+    holding.arrive_by_promise(HERE, 1);
+    holding.adopt(HERE, range(2, 2));
+    holding.adopt(HERE, range(1, 1));
+    assert_eq!(holding.held_in(HERE), 1, "it had arrived, and is lost");
 }
 
 #[test]
@@ -159,7 +168,7 @@ proptest! {
                 holding.leave(cell, 1);
                 holding.arrive(other, 1);
             }
-            prop_assert_eq!(holding.utility(reserve), known);
+            prop_assert_eq!(holding.utility(reserve, |_| 0), known);
         }
     }
 }

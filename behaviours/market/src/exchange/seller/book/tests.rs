@@ -4,7 +4,7 @@ use opus_core::pack::Few;
 use proptest::prelude::*;
 
 use super::*;
-use crate::id::bidder;
+use crate::{Slots, id::bidder};
 
 fn exit(app: u64, price: i64, liked: &[(Cell, Money)]) -> ReleaseOffer {
     ReleaseOffer {
