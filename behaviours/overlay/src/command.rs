@@ -316,13 +316,6 @@ pub enum Event {
         /// Initially `false`.
         is_starved: bool,
     },
-    /// A child has moved because this member starved it.
-    ChildStarved {
-        /// The overlay.
-        overlay: OverlayId,
-        /// The former child.
-        child: NodeId,
-    },
     /// A search for a parent failed, and members refused because of their limits.
     NoRoom {
         /// The overlay.

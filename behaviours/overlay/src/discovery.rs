@@ -14,7 +14,7 @@ mod view;
 
 use std::time::Duration;
 
-use opus_core::{Contact, NodeId, Rng, Time};
+use opus_core::{Backoff, Contact, NodeId, Rng, Time};
 use opus_model::Position;
 
 pub(crate) use self::view::{Candidate, FRESH_TICKS, KNOWN_TICKS, Ranked};
@@ -37,9 +37,11 @@ const MEMBERS_ASSUMED: u32 = 256;
 /// nodes choose mostly the same landmarks.
 const DIRECTORY_SIZE: usize = 512;
 
-/// Pause after a reversal attempt towards a peer, in ticks. It doubles with each attempt.
-const REVERSAL_BACKOFF_TICKS: u32 = 4;
-const REVERSAL_DOUBLINGS_MAX: u8 = 4;
+/// Pause after a reversal attempt towards a peer: 4 to 64 ticks.
+const REVERSAL_PAUSE: Backoff = Backoff::new(
+    config::TICK.saturating_mul(4),
+    config::TICK.saturating_mul(64),
+);
 
 /// A member's knowledge of the other members.
 #[derive(Debug)]
@@ -133,9 +135,8 @@ impl Discovery {
     /// Delays the next reversal attempt towards `id`, with exponential backoff.
     pub(crate) fn defer_reversals(&mut self, local: &Local, id: NodeId) {
         if let Some(peer) = self.view.get_mut(id) {
-            let ticks = REVERSAL_BACKOFF_TICKS << peer.reversals.min(REVERSAL_DOUBLINGS_MAX);
+            peer.next_reversal = local.now + REVERSAL_PAUSE.nth(peer.reversals.into());
             peer.reversals = peer.reversals.saturating_add(1);
-            peer.next_reversal = local.now + config::TICK * ticks;
         }
     }
 

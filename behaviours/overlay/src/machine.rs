@@ -434,7 +434,6 @@ fn no_edge() -> Body {
     Body::Leave(crate::wire::Leave {
         why: LeaveReason::NoEdge,
         to: None,
-        starved: false,
     })
 }
 

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use opus_core::{BoundedMap, Contact, NodeId, OverlayId, Time};
+use opus_core::{Backoff, BoundedMap, Contact, NodeId, OverlayId, Time};
 
 /// Time in which the credit for a failed punch returns.
 const FAILURE_COST: Duration = Duration::from_secs(120);
@@ -16,11 +16,9 @@ const SUCCESS_COST: Duration = Duration::from_secs(30);
 const CREDIT_MAX: Duration = FAILURE_COST.saturating_mul(2);
 /// Interval between the punches of a member without a parent, once the credit is used up. It
 /// doubles while they fail, because a crowd of orphans would otherwise keep its relay overloaded.
-const SEARCH_INTERVAL_MIN: Duration = Duration::from_secs(3);
-const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(12);
-/// Pause before the second attempt at one peer. It doubles with each failure, to half an hour.
-const RETRY_MIN: Duration = Duration::from_secs(15);
-const DOUBLINGS_MAX: u32 = 7;
+const SEARCH_INTERVAL: Backoff = Backoff::from_secs(3, 12);
+/// Pause between two attempts at one peer.
+const RETRY: Backoff = Backoff::from_secs(15, 1_920);
 /// Maximum remembered peers. Overflow: the one with the earliest retry is forgotten.
 const PEERS_MAX: usize = 512;
 
@@ -59,7 +57,7 @@ impl Punches {
         Self {
             repaid_at: Time::ZERO,
             next_search_at: Time::ZERO,
-            search_interval: SEARCH_INTERVAL_MIN,
+            search_interval: SEARCH_INTERVAL.min,
             attempts: BoundedMap::new(PEERS_MAX),
         }
     }
@@ -76,8 +74,7 @@ impl Punches {
         if last.is_some_and(|attempt| now < attempt.retry_at) {
             return false;
         }
-        let earlier_failures =
-            last.map_or(0, |attempt| DOUBLINGS_MAX.min(attempt.earlier_failures + 1));
+        let earlier_failures = last.map_or(0, |attempt| attempt.earlier_failures.saturating_add(1));
 
         let debt = self.repaid_at.since(now) + FAILURE_COST;
         let credit = if purpose == PunchPurpose::LongShot {
@@ -87,11 +84,11 @@ impl Punches {
         };
         if debt <= credit {
             self.repaid_at = now + debt;
-            self.search_interval = SEARCH_INTERVAL_MIN;
+            self.search_interval = SEARCH_INTERVAL.min;
         } else if purpose != PunchPurpose::Search || now < self.next_search_at {
             return false;
         } else {
-            self.search_interval = SEARCH_INTERVAL_MAX.min(2 * self.search_interval);
+            self.search_interval = SEARCH_INTERVAL.after(self.search_interval);
         }
         self.next_search_at = now + self.search_interval;
 
@@ -99,7 +96,7 @@ impl Punches {
             overlay,
             contact: contact.clone(),
             earlier_failures,
-            retry_at: now + RETRY_MIN * (1 << earlier_failures),
+            retry_at: now + RETRY.nth(earlier_failures),
         });
         true
     }
@@ -109,8 +106,8 @@ impl Punches {
         let attempt = self.attempts.remove(&peer)?;
         let debt = self.repaid_at.since(now) + SUCCESS_COST;
         self.repaid_at = now + debt.saturating_sub(FAILURE_COST);
-        self.search_interval = SEARCH_INTERVAL_MIN;
-        self.next_search_at = self.next_search_at.min(now + SEARCH_INTERVAL_MIN);
+        self.search_interval = SEARCH_INTERVAL.min;
+        self.next_search_at = self.next_search_at.min(now + SEARCH_INTERVAL.min);
         Some(attempt)
     }
 

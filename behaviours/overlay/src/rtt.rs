@@ -104,6 +104,12 @@ impl RttCache {
         self.requests.len() < self.max && self.requests.insert(peer, (now, requester)).is_none()
     }
 
+    /// Whether a measurement of `peer` has been outstanding for `time`.
+    pub(crate) fn is_overdue(&self, now: Time, peer: NodeId, time: Duration) -> bool {
+        let request = self.requests.get(&peer);
+        request.is_some_and(|&(since, _)| (time..REQUEST_TIMEOUT).contains(&now.since(since)))
+    }
+
     /// Number of outstanding requests.
     pub(crate) fn outstanding(&self) -> usize {
         self.requests.len()

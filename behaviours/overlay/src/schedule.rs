@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use opus_core::Backoff;
+
 use crate::{config, ctx::Ctx, local::Timer};
 
 /// A violator's tick interval doubles after this many ticks without success.
@@ -12,7 +14,8 @@ const BACKOFF_TICKS: u32 = 8;
 
 /// Gossip halves its rate after this many ticks without a change, and again after twice as many.
 const QUIET_TICKS: u32 = 16;
-const GOSSIP_DOUBLINGS_MAX: u32 = 2;
+/// Ticks between two gossip rounds.
+const GOSSIP_TICKS: Backoff<u32> = Backoff::new(1, 4);
 
 /// The tick counters of one member.
 #[derive(Debug)]
@@ -86,8 +89,7 @@ impl Schedule {
         if self.is_early() {
             config::TICK_EARLY
         } else if cx.tree.violates() && !cx.tree.is_frugal() {
-            let backoff = 1 << (self.violating_ticks / BACKOFF_TICKS).min(16);
-            config::TICK.min(config::TICK_EARLY * backoff)
+            Backoff::new(config::TICK_EARLY, config::TICK).nth(self.violating_ticks / BACKOFF_TICKS)
         } else {
             config::TICK
         }
@@ -118,9 +120,9 @@ impl Schedule {
         let is_settled_home =
             cx.local.hint.router().is_some() && !self.is_early() && !cx.tree.violates();
         if is_settled_home {
-            return 1 << GOSSIP_DOUBLINGS_MAX;
+            return GOSSIP_TICKS.max;
         }
 
-        1 << (self.idle_ticks / QUIET_TICKS).min(GOSSIP_DOUBLINGS_MAX)
+        GOSSIP_TICKS.nth(self.idle_ticks / QUIET_TICKS)
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! The first round tries the member that the departing parent suggested, the former ancestors from
 //! the nearest up, and the root. Referrals from refusals go to the front of the queue. If delays
-//! form a metric, an ancestor only shortens the path, so the branch stays within its bounds.
+//! form a metric, an ancestor only shortens the path, so the branch stays within its bounds. That
+//! round skips members whose measurement has failed or is overdue.
 //!
 //! Later rounds also try members from the view and the pool. The pause between rounds doubles from
 //! 1 s to 8 s, and rises to 60 s after a quarter of an hour.
@@ -16,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use opus_core::{Contact, NodeId, Time};
+use opus_core::{Backoff, Contact, NodeId, Time};
 use rand::RngExt;
 
 use crate::{
@@ -297,7 +298,12 @@ impl ParentSearch {
     fn skips(&self, cx: &Ctx<'_>, known: &Discovery, id: NodeId) -> bool {
         let (local, tree) = (&*cx.local, &*cx.tree);
         let is_related = id == local.id || tree.child(id).is_some() || self.avoided() == Some(id);
-        let is_unreachable = self.round == 0 && local.rtts.unreachable(local.now, id);
+        let is_overdue = id != tree.root().id
+            && local
+                .rtts
+                .is_overdue(local.now, id, config::MEASURE_TIMEOUT);
+        let is_unreachable =
+            self.round == 0 && (is_overdue || local.rtts.unreachable(local.now, id));
         let reported = known.peer(id).and_then(|peer| peer.reported);
         let fresh = config::TICK * FRESH_TICKS;
         let is_leaf = reported.is_some_and(|it| it.leaf && it.at + fresh > local.now);
@@ -342,18 +348,18 @@ impl ParentSearch {
         let hit_limit = std::mem::take(&mut self.hit_limit);
         let is_evicted = cx.tree.parent().is_some();
 
-        let doubled = config::SEARCH_WAIT_MIN * (1 << (self.round - 1).min(16));
-        let pause = if is_evicted {
-            doubled / EVICTED_SPEEDUP
+        let pause_min = if is_evicted {
+            config::SEARCH_WAIT_MIN / EVICTED_SPEEDUP
         } else {
-            doubled
+            config::SEARCH_WAIT_MIN
         };
         let pause_max = if self.round < ROUNDS_FAST {
             config::SEARCH_WAIT_MAX
         } else {
             config::SEARCH_WAIT_LOST
         };
-        let at = cx.local.now + cx.local.jittered(pause.min(pause_max));
+        let pause = Backoff::new(pause_min, pause_max).nth(self.round - 1);
+        let at = cx.local.now + cx.local.jittered(pause);
         cx.set_timer(Timer::Search, at);
         if is_evicted {
             return;

@@ -120,7 +120,10 @@ impl Spanner {
     /// Runs with each tick of the tree. `is_early`: the member is still in its early ticks.
     pub(crate) fn on_tick(&mut self, cx: &mut Ctx<'_>, known: &Discovery, is_early: bool) {
         let is_unlimited = cx.tree.limited_cap().is_none();
-        let connects_all = is_unlimited && rule::connects_all(cx.tree.members(), self.k_milli);
+        // The tree's count dips while a large branch moves, and the mesh's does not.
+        let is_small = self.table.paths().iter().count() <= rule::SMALL_GROUP.0 as usize;
+        let connects_all =
+            is_unlimited && is_small && rule::connects_all(cx.tree.members(), self.k_milli);
         if connects_all && !self.connects_all {
             self.measured.reset_decisions();
         }

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use opus_core::{NodeId, Time};
+use opus_core::{Backoff, NodeId, Time};
 
 use crate::{config, ctx::Ctx, discovery::Discovery, local::Timer, wire::NewestFrame};
 
@@ -39,8 +39,8 @@ const EVIDENCE_FOR: Duration = Duration::from_secs(3);
 const RELAPSE_WITHIN: Duration = Duration::from_secs(30);
 /// Relapses in a row that cause no wait, if the parent is their likely cause.
 const EXCUSES_MAX: u8 = 4;
-/// First and longest wait before such a member leaves again.
-const BACKOFF: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
+/// The wait before such a member leaves again.
+const BACKOFF: Backoff = Backoff::from_secs(10, 300);
 
 /// A member's comparison of its progress with other members' progress.
 #[derive(Debug, Default)]
@@ -257,8 +257,7 @@ impl Starvation {
         if is_relapse && is_cut_off && self.excuses < EXCUSES_MAX {
             self.excuses += 1;
         } else if is_relapse {
-            let pause = BACKOFF.0 * (1 << self.relapses.min(8));
-            self.leaves_from = now + pause.min(BACKOFF.1);
+            self.leaves_from = now + BACKOFF.nth(self.relapses);
             self.relapses += 1;
         }
         self.starved_until = now + EVIDENCE_FOR;

@@ -121,13 +121,12 @@ impl PendingSwitch {
     }
 
     /// Replaces the parent with the target. Returns the former parent, if it differs, and the
-    /// ancestors that are to follow. `starved`: the former parent starved this member.
+    /// ancestors that are to follow.
     pub(crate) fn commit(
         self,
         cx: &mut Ctx<'_>,
         contact: Contact,
         down: &Down,
-        starved: bool,
     ) -> (Option<NodeId>, Vec<NodeId>) {
         let now = cx.local.now;
         let elapsed_us = u32::try_from(now.since(self.sent).as_micros()).unwrap_or(u32::MAX);
@@ -143,7 +142,6 @@ impl PendingSwitch {
             let leave = Leave {
                 why: LeaveReason::Moved,
                 to: None,
-                starved,
             };
             cx.send(old, Body::Leave(leave));
         }

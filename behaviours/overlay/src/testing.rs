@@ -43,7 +43,6 @@ pub fn message(draw: &mut Draw<'_>) -> Message {
             6 => Body::Beat(Box::new(Heartbeat::Up(up(draw)))),
             7 => Body::Flip(Box::new(flip(draw))),
             _ => Body::Leave(Leave {
-                starved: false,
                 why: one(
                     draw,
                     &[

@@ -257,11 +257,7 @@ impl TreeState {
         next: Option<Contact>,
     ) {
         if local.connections.connected(to) {
-            let leave = Leave {
-                why,
-                to: next,
-                starved: false,
-            };
+            let leave = Leave { why, to: next };
             self.send(local, to, Body::Leave(leave));
         }
     }

@@ -441,9 +441,6 @@ pub struct Leave {
     pub why: LeaveReason,
     /// The member that an orphaned child should try first.
     pub to: Option<Contact>,
-    /// The sender has moved because the receiver starved it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub starved: bool,
 }
 
 /// Reason for closing a tree edge.

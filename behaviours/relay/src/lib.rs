@@ -165,7 +165,7 @@ pub use crate::{
         FrameKind, HEADER_BYTES, Header, MARK_BYTES, PIECE_MAX, flow_tag,
     },
     install::{InboundLink, Install, InstallError, OutboundLink, PrimaryLink},
-    line::{BACKLOG_MEMORY, LineCommand, LineEstimate, Uploaded},
+    line::{LineCommand, LineEstimate, Uploaded},
     peer::line_link::PathCounts,
     policy::{Behind, Policy},
     predecessor::Predecessor,

@@ -5,14 +5,17 @@
 //! and the peer's own line, so the node also queries *witnesses*: peers to which it sends no
 //! frames. Only the delay that all peers share is the queue of this node's line.
 //!
-//! The acknowledged rate gives the estimate (`estimate`), and the queue controls the pace (`pace`).
-//! An idle node sends nothing.
+//! A query also waits for the node's own processor. The timers show that wait, and no shorter delay
+//! counts as a queue.
+//!
+//! The acknowledged bytes and that queue control the node's budget (`budget`). An idle node sends
+//! nothing.
 //!
 //! Weakness: a line with fair queueing hides its queue from the witnesses. It counts as full only
 //! when several peers have a backlog. Over TCP, random loss can also cause that.
 
+mod budget;
 mod estimate;
-mod pace;
 mod trial;
 
 use std::time::Duration;
@@ -21,8 +24,7 @@ use opus_core::Time;
 
 pub use self::estimate::LineEstimate;
 use self::{
-    estimate::{Estimator, Observation},
-    pace::LinePace,
+    budget::{LINE_MIN, LineBudget, Reading},
     trial::Trial,
 };
 use crate::peer::{
@@ -37,8 +39,8 @@ const WITNESSES: usize = 2;
 const CALM_INTERVAL: Duration = Duration::from_secs(2);
 /// The measurement ends after this time without traffic. It outlasts the pause between two bursts.
 const IDLE_AFTER: Duration = Duration::from_secs(3);
-/// A backlog explains a child that leaves as starved within this time.
-pub const BACKLOG_MEMORY: Duration = Duration::from_secs(3);
+/// Frames after a pause of this length begin a burst.
+const PAUSE: Duration = Duration::from_millis(300);
 /// Traffic other than frames that starts a measurement, bytes per second.
 const OTHER_RATE_MIN: u64 = 32_000;
 /// A queue that jitter does not explain, and that even a short buffer holds.
@@ -56,12 +58,6 @@ pub enum LineCommand {
     Restore(LineEstimate),
     /// Tries a higher rate for a few seconds, with padding for a neighbour as work for others.
     Try,
-    /// Treats the latest rate as the line's maximum, if the node's own measurements agree with a
-    /// child that has left as starved.
-    Doubt {
-        /// Whether another child has left too. A recent backlog then suffices.
-        is_shared: bool,
-    },
 }
 
 /// The driver's counters of the upload to peers beyond the line.
@@ -80,17 +76,19 @@ pub(crate) struct LineMeter {
     links: Vec<PeerIndex>,
     /// The queueing delay that all peers share; zero without a witness.
     queueing: Duration,
+    /// The longest recent wait for the processor, and the time at which the next tick is due.
+    stall: Duration,
+    tick_at: Option<Time>,
     /// Whether all busy links are delayed, so that only witnesses can rule out a queue.
     is_suspect: bool,
     active_until: Time,
     /// Until this time, the line counts as carrying the pieces of a stream.
     pieces_until: Time,
-    /// When the line last had a queue, or frames waited for any link.
-    backlog_at: Option<Time>,
+    /// Since when reports have left nothing in flight.
+    drained_at: Option<Time>,
     /// Earliest time of the next search for a witness.
     recruit_at: Time,
-    estimator: Estimator,
-    pace: LinePace,
+    budget: LineBudget,
     other: OtherTraffic,
     trial: Option<Trial>,
 }
@@ -104,13 +102,16 @@ struct OtherTraffic {
     frame_bytes: u64,
     /// The last two rates, bytes per second. One alone may only have filled a transport's buffer.
     rates: [u64; 2],
+    /// The rate when the line last had no queue.
+    calm_rate: u64,
+    taken_at: Time,
     /// Whether a limit has held back some traffic.
     is_limited: bool,
 }
 
 impl LineMeter {
     pub(crate) fn estimate(&self) -> LineEstimate {
-        self.estimator.estimate()
+        self.budget.estimate()
     }
 
     /// The rate at which the line takes pieces, bytes per second.
@@ -118,7 +119,7 @@ impl LineMeter {
         let estimate = self.estimate();
         if estimate.is_measured {
             estimate.bytes_per_s
-        } else if self.estimator.was_measured() {
+        } else if self.budget.measured_at().is_some() {
             // One high sample does not turn a slow line into a fast one.
             estimate.bytes_per_s / 4 * 5
         } else {
@@ -128,7 +129,7 @@ impl LineMeter {
 
     /// The rate up to which work for others may fill the line, bytes per second.
     pub(crate) const fn pace(&self) -> Option<u64> {
-        self.pace.rate()
+        self.budget.pace()
     }
 
     pub(crate) const fn queueing(&self) -> Duration {
@@ -136,11 +137,11 @@ impl LineMeter {
     }
 
     pub(crate) fn has_queue(&self, now: Time) -> bool {
-        self.is_active(now) && self.queueing > QUEUE_EVIDENT
+        self.is_active(now) && self.queueing > QUEUE_EVIDENT.max(self.stall)
     }
 
     pub(crate) fn is_full(&self, now: Time) -> bool {
-        self.estimator.is_full(now)
+        self.is_active(now) && self.budget.is_full(now)
     }
 
     pub(crate) fn is_active(&self, now: Time) -> bool {
@@ -157,22 +158,8 @@ impl LineMeter {
     }
 
     pub(crate) fn restore(&mut self, estimate: LineEstimate) {
-        self.estimator = Estimator::restored(estimate);
-        self.pace = LinePace::default();
-        self.pace.adopt(estimate);
+        self.budget = LineBudget::restored(estimate);
         self.trial = None;
-    }
-
-    /// See [`LineCommand::Doubt`]. Frames also wait for one slow child, but do not fill the line.
-    pub(crate) fn doubt(&mut self, now: Time, is_shared: bool) {
-        let had_backlog = self.backlog_at.is_some_and(|at| now < at + BACKLOG_MEMORY);
-        if self.is_full(now) || (is_shared && had_backlog) {
-            self.estimator.doubt(now);
-        }
-    }
-
-    pub(crate) const fn backlog_at(&self) -> Option<Time> {
-        self.backlog_at
     }
 
     /// Padding avoids the links that carry frames if it can.
@@ -182,7 +169,7 @@ impl LineMeter {
             .filter(|(_, peer, link)| peer.users.edges > 0 && link.answers());
         let chosen = neighbours.min_by_key(|(_, _, link)| link.carries_frames(now));
         if let Some((at, ..)) = chosen {
-            self.trial = Some(Trial::new(now, at, &self.estimator));
+            self.trial = Some(Trial::new(now, at, &self.budget));
             if let Some(link) = peers.link_mut(at) {
                 link.start_padding(self.estimate().bytes_per_s);
             }
@@ -194,7 +181,11 @@ impl LineMeter {
     /// Records that `bytes` of frames were written to `at`, whose peer may answer queries.
     pub(crate) fn on_written(&mut self, now: Time, at: PeerIndex, bytes: u64) {
         self.other.frame_bytes += bytes;
-        self.estimator.on_written(now);
+        if self.drained_at.take().is_some_and(|at| now - at >= PAUSE) || !self.is_active(now) {
+            self.budget.on_burst(now);
+            // Other traffic from before the burst would count towards its rate.
+            self.other.taken_at = now;
+        }
         self.add(at);
     }
 
@@ -210,10 +201,9 @@ impl LineMeter {
 
     /// Handles the driver's counters, which arrive about once a second.
     pub(crate) fn on_upload(&mut self, now: Time, uploaded: Uploaded) {
-        self.other.count(now, uploaded);
+        self.other.count(now, uploaded, self.is_congested());
         if self.has_other_traffic() {
             self.on_busy(now);
-            self.estimator.on_other(now, self.observe(now, 0, 0, false));
         }
     }
 
@@ -225,24 +215,16 @@ impl LineMeter {
         at: PeerIndex,
         report: Report,
     ) {
-        let has_backlog = peers.get(at).has_frames() || self.pads(at);
         let is_ordered = peers.get(at).has_ordered() || self.pads(at);
-        let held_up = self.held_up(now, peers, at);
         let Some(link) = peers.link_mut(at) else {
             return;
         };
         let was_blocked = link.room() == 0 || (self.pads(at) && link.padding_room() == 0);
         let is_first = !link.answers();
         link.has_base |= !self.is_suspect;
-        let mut acked = link.on_report(now, report, self.queueing, is_ordered);
-        if acked > 0
-            && let Some(carried) = link.take_carried()
-        {
-            acked = carried;
-            self.other.frame_bytes += carried;
-        }
+        let acked = link.on_report(now, report, self.queueing, is_ordered);
+        let acked = if link.path.is_some() { 0 } else { acked };
         let round_trip = link.round_trip();
-        let transport_waits = link.has_backlog() && !link.is_drained();
         if !link.is_drained() {
             self.add(at);
             self.on_busy(now);
@@ -259,31 +241,27 @@ impl LineMeter {
         }
         self.review_queue(now, peers);
         self.review_trial(now, peers);
-        if acked > 0 {
-            let links = || self.links.iter().filter_map(|&at| peers.link(at));
-            let busy = links().filter(|link| link.carries_frames(now)).count();
-            let mut observation = self.observe(now, acked, busy, has_backlog);
-            // A large window takes a whole burst. Without a queue, loss may be what delays it.
-            observation.has_backlog |= transport_waits && observation.is_congested;
-            let waiting = self.links.iter().filter(|&&at| waits_for_path(peers, at));
-            observation.waiting = waiting.count();
-            // A few held-up links among many only show slow receivers.
-            if held_up > 1 && 2 * held_up >= busy {
-                observation.waiting = observation.waiting.max(held_up);
-                observation.has_backlog = true;
-            }
-            let is_drained = !has_backlog && links().all(LineLink::is_drained);
-            self.estimator
-                .on_acked(now, observation, is_drained.then_some(round_trip));
-        }
-        let congestion = self.is_congested(now).then_some(self.queueing);
-        self.pace
-            .step(now, congestion, round_trip, &mut self.estimator);
+
+        let reading = Reading {
+            delivered: acked + self.take_carried(peers) + self.other.take_delivered(now),
+            waits: self.waits(now, peers),
+            queue: self.is_congested().then_some(self.queueing),
+            has_shared_backlog: self.has_shared_backlog(now, peers),
+            round_trip,
+        };
+        self.budget.on_reading(now, reading);
+
+        let mut links = self.links.iter().filter_map(|&at| peers.link(at));
+        let is_drained = !reading.waits && links.all(LineLink::is_drained);
+        self.drained_at = is_drained.then(|| self.drained_at.unwrap_or(now));
     }
 
     /// Ends a trial, repeats overdue queries, and keeps the witnesses. Call it at [`INTERVAL`]
     /// while [`Self::is_active`], and once more.
     pub(crate) fn on_tick(&mut self, now: Time, peers: &mut Peers) {
+        let late = self.tick_at.map_or(Duration::ZERO, |at| now.since(at));
+        self.stall = late.max(self.stall * 7 / 8);
+
         self.review_trial(now, peers);
         let mut witnesses = 0;
         self.links.retain(|&at| {
@@ -310,25 +288,20 @@ impl LineMeter {
                 .extend(free.iter().take(WITNESSES - witnesses).map(|(.., at)| at));
         }
         self.review_queue(now, peers);
-        if self.has_backlog(now, peers) {
-            self.backlog_at = Some(now);
-        }
         if self.trial.is_some() || self.links.iter().any(|&at| peers.get(at).room() == 0) {
             self.on_busy(now);
         }
+        self.tick_at = self.is_active(now).then(|| now + INTERVAL);
         if !self.is_active(now) {
-            // The queue to which the pace has yielded will be gone when frames return.
             self.is_suspect = false;
-            self.estimator.on_idle();
-            self.pace = LinePace::default();
-            self.pace.adopt(self.estimate());
+            self.budget.on_idle();
         }
     }
 
     /// Ends the trial, or pauses its padding while frames wait.
     fn review_trial(&mut self, now: Time, peers: &mut Peers) {
         self.trial
-            .take_if(|trial| trial.is_over(now, &self.estimator, peers));
+            .take_if(|trial| trial.is_over(now, &self.budget, peers));
 
         if let Some(trial) = &mut self.trial {
             trial.review(peers, &self.links);
@@ -346,7 +319,7 @@ impl LineMeter {
         let witnessed = reported(|link, now| link.has_base && link.is_witness(now)).min();
         let witnessed = witnessed.or(reported(LineLink::is_witness).max());
         self.queueing = witnessed.map_or(Duration::ZERO, |it| it.min(loaded.unwrap_or(it)));
-        let target = pace::target(self.estimator.packet_rate(now));
+        let target = self.budget.target();
         self.is_suspect = loaded.map_or(self.has_other_traffic(), |it| it > target);
 
         // A trial must raise the pace, which takes reports. A low pace causes too few by itself.
@@ -363,47 +336,64 @@ impl LineMeter {
         }
     }
 
-    /// The number of links whose frames wait in the transports, if the reporting one is among them.
-    ///
-    /// Partners get a few pieces each. These fill no window, and leave no link as a witness. In
-    /// a tree, such waits are part of every burst, and prove nothing.
-    fn held_up(&self, now: Time, peers: &Peers, reporting: PeerIndex) -> usize {
-        let is_held_up = |at| {
-            peers
-                .link(at)
-                .is_some_and(|link| link.is_held_up(now) && is_strained(link))
-        };
-        if self.pieces_until <= now || !is_held_up(reporting) {
-            return 0;
-        }
-        self.links.iter().filter(|&&at| is_held_up(at)).count()
+    /// The bytes that QUIC has delivered on all links since the last call. On a full line, the
+    /// reports of each link are too rare for a rate.
+    fn take_carried(&mut self, peers: &mut Peers) -> u64 {
+        let links = self.links.iter();
+        let carried = links
+            .filter_map(|&at| peers.link_mut(at)?.take_carried())
+            .sum();
+
+        self.other.frame_bytes += carried;
+        carried
     }
 
-    fn is_congested(&self, now: Time) -> bool {
-        let target = pace::target(self.estimator.packet_rate(now));
+    /// Whether senders wait, here or in a transport.
+    fn waits(&self, now: Time, peers: &Peers) -> bool {
+        let waits = |at: PeerIndex| {
+            let link = peers.link(at).filter(|link| !link.is_drained());
+            peers.get(at).has_frames() || self.pads(at) || link.is_some_and(LineLink::has_backlog)
+        };
+
+        self.links.iter().copied().any(waits)
+            || self.has_shared_backlog(now, peers)
+            || self.other.waits(self.pace(), self.is_congested())
+    }
+
+    /// Whether frames wait in the transports of several links, and of half of the busy ones. Fewer
+    /// only show slow receivers.
+    fn has_shared_backlog(&self, now: Time, peers: &Peers) -> bool {
+        // Partners get a few pieces each, which fill no window. In a tree, such waits are part of
+        // every burst, and prove nothing.
+        let has_pieces = now < self.pieces_until;
+        let links = || {
+            self.links
+                .iter()
+                .filter_map(|&at| Some((at, peers.link(at)?)))
+        };
+        let is_held_up = |&(at, link): &(PeerIndex, &LineLink)| {
+            let is_blocked = link.room() == 0 && peers.get(at).has_frames();
+            is_strained(link) && (is_blocked || (has_pieces && link.is_held_up(now)))
+        };
+
+        let held_up = links().filter(is_held_up).count();
+        let busy = links().filter(|(_, link)| link.carries_frames(now)).count();
+        held_up > 1 && 2 * held_up >= busy && !self.other.is_limited
+    }
+
+    fn is_congested(&self) -> bool {
+        let mut target = self.budget.target();
         if self.trial.is_some_and(Trial::has_backlog) {
-            self.queueing > target.min(QUEUE_PADDED)
-        } else {
-            self.queueing > target
+            target = target.min(QUEUE_PADDED);
         }
-    }
-
-    /// Whether the line has a queue, or frames wait in the relay or in a transport.
-    fn has_backlog(&self, now: Time, peers: &Peers) -> bool {
-        let waits = |&at: &PeerIndex| {
-            let link = peers.link(at);
-            link.is_some_and(|link| link.is_held_up(now) || peers.get(at).has_frames())
-        };
-
-        self.has_queue(now) || self.links.iter().any(waits)
+        self.queueing > target.max(self.stall)
     }
 
     /// Whether traffic without reports needs a measurement. It may be low only because of the pace.
     fn has_other_traffic(&self) -> bool {
         self.other.rate()
             >= self
-                .pace
-                .rate()
+                .pace()
                 .map_or(OTHER_RATE_MIN, |pace| OTHER_RATE_MIN.min(pace / 2))
     }
 
@@ -412,24 +402,6 @@ impl LineMeter {
             self.links.push(at);
         }
     }
-
-    fn observe(&self, now: Time, acked: u64, links: usize, has_backlog: bool) -> Observation {
-        Observation {
-            acked,
-            links,
-            has_backlog,
-            waiting: 0,
-            is_congested: self.is_congested(now),
-            is_limited: self.other.is_limited,
-            other_rate: self.other.rate(),
-            pace: self.pace.rate(),
-        }
-    }
-}
-
-/// Whether frames wait for `at`, and not merely for a slow reader or for the repair of random loss.
-fn waits_for_path(peers: &Peers, at: PeerIndex) -> bool {
-    peers.link(at).is_some_and(is_strained) && peers.get(at).has_frames()
 }
 
 fn is_strained(link: &LineLink) -> bool {
@@ -439,7 +411,7 @@ fn is_strained(link: &LineLink) -> bool {
 }
 
 impl OtherTraffic {
-    fn count(&mut self, now: Time, uploaded: Uploaded) {
+    fn count(&mut self, now: Time, uploaded: Uploaded, is_congested: bool) {
         if self
             .counted
             .is_some_and(|(then, _)| now - then < 5 * INTERVAL)
@@ -449,9 +421,25 @@ impl OtherTraffic {
         let frame_bytes = std::mem::take(&mut self.frame_bytes);
         if let Some((then, before)) = self.counted.replace((now, uploaded)) {
             let bytes = uploaded.bytes.saturating_sub(before.bytes + frame_bytes);
-            self.rates = [self.rates[1], estimate::rate(bytes, now - then)];
+            self.rates = [self.rates[1], budget::rate(bytes, now - then)];
             self.is_limited = uploaded.limit_waits > before.limit_waits;
         }
+        if !is_congested {
+            self.calm_rate = self.rate();
+        }
+    }
+
+    /// The bytes since the last call, at the latest rate.
+    fn take_delivered(&mut self, now: Time) -> u64 {
+        let elapsed = now - std::mem::replace(&mut self.taken_at, now);
+        self.rate() * u64::try_from(elapsed.min(IDLE_AFTER).as_millis()).unwrap_or(0) / 1_000
+    }
+
+    /// Nothing shows whether this traffic waits. It probably does if it keeps to the `pace`, or if
+    /// it has risen together with a queue.
+    fn waits(&self, pace: Option<u64>, is_congested: bool) -> bool {
+        let is_paced = pace.is_some_and(|pace| (pace / 4 * 3..pace / 4 * 5).contains(&self.rate()));
+        is_paced || (is_congested && self.rate() >= LINE_MIN.max(self.calm_rate / 4 * 5))
     }
 
     fn rate(&self) -> u64 {

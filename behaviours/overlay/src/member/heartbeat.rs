@@ -14,7 +14,7 @@ use crate::{
     local::{Local, Timer},
     search::ParentSearch,
     tree::PathUpdate,
-    wire::{Down, Leave, LeaveReason, Pressure, SLACK_US_MAX, Up},
+    wire::{Down, HINTED_HOPS, Leave, LeaveReason, Pressure, SLACK_US_MAX, Up},
 };
 
 /// A slack that shrinks by at most a hundredth waits for the next regular heartbeat.
@@ -49,6 +49,7 @@ impl Member {
         self.tree
             .drop_silent_children(local, timeout + config::HEARTBEAT);
         if deadline.is_some_and(|at| at <= now) {
+            self.measure_ancestors(local);
             self.orphan(local, None);
         }
         if self.tree.is_root(local) {
@@ -66,6 +67,16 @@ impl Member {
         cx.tree.send_down_all(cx.local);
         if let Some(spanner) = &mut self.spanner {
             spanner.on_heartbeat_timer(cx);
+        }
+    }
+
+    /// Ancestors may have fallen silent together with the parent. Measured at once, they cost the
+    /// search one wait instead of one each.
+    fn measure_ancestors(&self, local: &mut Local) {
+        for ancestor in self.tree.upper_ancestors().iter().take(HINTED_HOPS) {
+            if ancestor.id != self.tree.root().id {
+                local.measure_again(self.tree.overlay(), ancestor);
+            }
         }
     }
 
@@ -149,12 +160,6 @@ impl Member {
             if leave.why == LeaveReason::Moved {
                 self.reversals.on_child_moved(local.now, from, child.rtt_us);
                 local.event(Event::ChildMoved {
-                    overlay,
-                    child: from,
-                });
-            }
-            if leave.starved {
-                local.event(Event::ChildStarved {
                     overlay,
                     child: from,
                 });

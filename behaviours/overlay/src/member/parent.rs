@@ -299,7 +299,7 @@ impl Member {
         if let Some(old) = cx.tree.parent() {
             self.discovery.on_parent_left(old.contact.id, old.price);
         }
-        let (old_parent, followers) = switch.commit(cx, contact, down, is_starved);
+        let (old_parent, followers) = switch.commit(cx, contact, down);
         self.discovery.on_path_changed(cx);
         self.on_new_parent(local, old_parent.filter(|_| is_starved));
         self.stop_search(local);

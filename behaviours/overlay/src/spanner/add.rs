@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use opus_core::NodeId;
+use opus_core::{Backoff, NodeId};
 use rand::RngExt;
 
 use super::{
@@ -92,7 +92,8 @@ impl Spanner {
             EdgeDecision::Accept => None,
             EdgeDecision::Detour(_) => {
                 let refusals = peer.map_or(0, |peer| peer.refusals);
-                Some(cx.local.rng.random_range(10..=14_u32) << refusals.min(4))
+                let first: u32 = cx.local.rng.random_range(10..=14);
+                Some(Backoff::new(first, 16 * first).nth(refusals))
             }
             EdgeDecision::Full => Some(cx.local.rng.random_range(3..=6)),
             EdgeDecision::NotMember => Some(24),

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use opus_core::Time;
+use opus_core::{Backoff, Time};
 use opus_model::Position;
 
 use super::{
@@ -25,10 +25,9 @@ const REQUESTS_PER_TICK: usize = 2;
 /// Maximum number of requests granted per tick.
 const GRANTS_PER_TICK: u8 = 4;
 
-/// Bounds of the exponential backoff for a member that is still unmeasured. A request can be lost
-/// or refused, and the measurement can fail.
-const RETRY_MIN: Duration = Duration::from_secs(20);
-const RETRY_MAX: Duration = Duration::from_secs(300);
+/// Pause between the requests to a member that is still unmeasured. A request can be lost or
+/// refused, and the measurement can fail.
+const RETRY: Backoff = Backoff::from_secs(20, 300);
 
 /// Ticks between two searches while no edge changes. Coordinates may still drift.
 const SEARCH_TICKS: u32 = 6;
@@ -94,7 +93,7 @@ impl ProbeRequests {
         let limit_us = u64::from(search.threshold_us) * THRESHOLD_PERCENT / 100;
         let measured: BTreeSet<ShortId> = measured.iter().map(|(id, _)| id.folded()).collect();
         self.recent
-            .retain(|id, backoff| !measured.contains(id) && backoff.until + RETRY_MAX > now);
+            .retain(|id, backoff| !measured.contains(id) && backoff.until + RETRY.max > now);
 
         let paths = table.paths().clone();
         let is_waiting = |id: &ShortId| self.recent.get(id).is_some_and(|it| it.until > now);
@@ -141,7 +140,7 @@ impl ProbeRequests {
         let pause = self
             .recent
             .get(&id)
-            .map_or(RETRY_MIN, |it| (it.pause * 2).min(RETRY_MAX));
+            .map_or(RETRY.min, |last| RETRY.after(last.pause));
         let until = now + pause;
         self.recent.insert(id, ProbeBackoff { until, pause });
     }

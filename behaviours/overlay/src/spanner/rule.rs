@@ -16,7 +16,7 @@ const THRESHOLD_TICKS: u32 = 24;
 const THRESHOLD_STEP: u64 = 83_481;
 
 /// Largest group, and largest k in thousandths, in which every pair has an edge.
-const SMALL_GROUP: (u32, u32) = (8, 2_000);
+pub(crate) const SMALL_GROUP: (u32, u32) = (8, 2_000);
 
 /// Whether every pair of `members` needs an edge. A count below two means that it is not known yet.
 ///

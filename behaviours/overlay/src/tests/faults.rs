@@ -1,6 +1,6 @@
 //! Tests of trees under crashes, message loss and jitter.
 
-use std::time::Duration;
+use std::{cell::Cell, rc::Rc, time::Duration};
 
 use opus_core::{
     Hint, HomeRouter, Seed,
@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use rand::{RngExt, seq::IndexedRandom};
 
 use super::{OVERLAY, World, id, machine, set_knob};
-use crate::{Command, Event};
+use crate::{Command, Event, wire::Body};
 
 /// Longer than three missed heartbeats plus a short parent search.
 const DETECTION_SECS: u64 = 12;
@@ -44,6 +44,41 @@ fn leaves_silent_parent_after_three_heartbeats() {
     world.run_secs(DETECTION_SECS);
     let orphans = world.children_of(|parent| parent == inner);
     assert_eq!(orphans, 0, "the silent node has lost all its children");
+}
+
+#[test]
+#[ignore = "slow"]
+fn orphan_waits_for_its_silent_ancestors_together() {
+    let mut world = World::settled(3, 60, 2);
+    let paths = (1..60).map(|index| (id(index), world.status(index).unwrap().path));
+    let (orphan, path) = paths.max_by_key(|(_, path)| path.len()).unwrap();
+    assert!(path.len() > 6, "{path:?}");
+    let silent = path[..6].to_vec();
+
+    let has_passed = Rc::new(Cell::new(false));
+    let (passes, lost) = (Rc::clone(&has_passed), silent.clone());
+    world.lose(move |from, to, body| {
+        let is_lost = lost.contains(&from) || lost.contains(&to);
+        let is_offer = from == orphan && matches!(body, Body::Offer(_));
+        passes.set(passes.get() || (is_offer && !is_lost));
+        is_lost
+    });
+    let run_until = |world: &mut World, is_done: &dyn Fn(&World) -> bool| {
+        let began = world.net.now();
+        while !is_done(world) && world.net.now().since(began).as_secs() < DETECTION_SECS {
+            world.run_for(Duration::from_millis(1));
+            world.answers.retain(|(.., peer)| !silent.contains(peer));
+        }
+        world.net.now().since(began)
+    };
+
+    run_until(&mut world, &|world| {
+        let status = world.net.machine(orphan).status(OVERLAY);
+        status.unwrap().parent.is_none()
+    });
+    has_passed.set(false);
+    let waited = run_until(&mut world, &|_| has_passed.get());
+    assert!(waited < Duration::from_millis(4_500), "{waited:?}");
 }
 
 #[test]

@@ -124,7 +124,6 @@ fn bodies() -> [Body; 8] {
         Body::Leave(Leave {
             why: LeaveReason::Moved,
             to: Some(contact()),
-            starved: true,
         }),
         Body::Mesh(Box::new(MeshMessage::Gone)),
     ]

@@ -264,6 +264,23 @@ fn helper_gets_no_extra_slot_at_a_sender() {
 }
 
 #[test]
+fn helper_without_capacity_is_displaced_in_an_ordinary_tree() {
+    let mut world = World::new(13, 3);
+    world.join_as(0, Capacity::unlimited(1));
+    let (overlay, lends) = (OVERLAY, true);
+    world.command(1, Command::Lend { overlay, lends });
+    world.join_as(1, Capacity::unlimited(0));
+    world.run_secs(5);
+    assert_eq!(world.parents()[&1], Some(0));
+
+    world.join_as(2, Capacity::unlimited(12));
+    world.run_secs(10);
+
+    assert_eq!(world.parents()[&2], Some(0));
+    assert_eq!(world.parents()[&1], Some(2));
+}
+
+#[test]
 fn members_that_ignore_the_limit_join_the_tree() {
     let mut world = World::limited(9, 8, 1);
     for index in 1..8 {

@@ -287,7 +287,6 @@ fn accepted_switch_notifies_old_parent_and_children() {
     let sent = bench.from(5, verdict(1, 2, accept));
     assert_eq!(bench.parent(), Some(id(5)));
     let leave = Leave {
-        starved: false,
         why: LeaveReason::Moved,
         to: None,
     };
@@ -325,7 +324,6 @@ fn leaves_parent_when_path_contains_self() {
 fn leaves_parent_that_denies_the_edge() {
     let mut bench = Bench::new();
     let leave = Leave {
-        starved: false,
         why: LeaveReason::NoEdge,
         to: None,
     };

@@ -130,7 +130,7 @@ impl TreeState {
         let offered = offer.cap.unwrap_or(self.limits.cap_max);
         let is_weaker = |child: &Child| {
             !child.evicted
-                && !child.grounds.is_helper
+                && !child.is_useful_helper()
                 && child.slots.cap.is_some_and(|cap| displaces(offered, cap))
         };
         offer.kind == OfferKind::Orphan
@@ -206,7 +206,7 @@ impl TreeState {
             let cap = child.slots.cap.unwrap_or(u8::MAX);
             (
                 !is_movable(id, child),
-                child.grounds.is_helper && cap > 0,
+                child.is_useful_helper(),
                 child.contact.hint.router(),
                 self.is_guest(id),
                 cap,

@@ -185,6 +185,11 @@ impl Child {
         self.reserved.is_none()
     }
 
+    /// A helper may be the only parent of some homes, unless it feeds nobody or is demoted.
+    pub(super) fn is_useful_helper(&self) -> bool {
+        self.grounds.is_helper && self.slots.cap != Some(0)
+    }
+
     /// Whether this child can offer a searching member neither a slot nor another candidate.
     pub(super) fn is_dead_end(&self) -> bool {
         self.slots.cap == Some(0) && !self.slots.free_in_branch

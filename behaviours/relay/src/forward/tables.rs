@@ -426,16 +426,10 @@ impl Forward {
         self.line.pace()
     }
 
-    /// When the line last had a queue, or frames waited for a link beyond it.
-    pub const fn line_backlog_at(&self) -> Option<Time> {
-        self.line.backlog_at()
-    }
-
     pub(super) fn on_line_command(&mut self, now: Time, command: LineCommand) {
         match command {
             LineCommand::Restore(estimate) => self.line.restore(estimate),
             LineCommand::Try => self.line.start_trial(now, &mut self.peers),
-            LineCommand::Doubt { is_shared } => self.line.doubt(now, is_shared),
         }
         self.arm_line(now);
     }

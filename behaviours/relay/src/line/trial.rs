@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use opus_core::Time;
 
-use super::estimate::Estimator;
+use super::budget::LineBudget;
 use crate::peer::{PeerIndex, table::Peers};
 
 /// Duration of a trial's padding. The pace can grow fiftyfold in this time.
 const TRIAL_TIME: Duration = Duration::from_secs(4);
-/// Duration of a trial that waits for frames to leave, or has found a queue but not the rate. A
-/// lower rate takes more samples.
+/// Duration of a trial that waits for frames to leave, or has found a queue but not the rate.
 const TRIAL_TIME_MAX: Duration = Duration::from_secs(14);
 /// The trial of an unmeasured line ends after this many bytes, which prove enough of a fast one.
 const FIRST_TRIAL_BYTES: u64 = 8 << 20;
@@ -34,12 +33,12 @@ pub(super) struct Trial {
 }
 
 impl Trial {
-    pub(super) fn new(now: Time, link: PeerIndex, estimator: &Estimator) -> Self {
-        let enough = estimator.acked() + FIRST_TRIAL_BYTES;
+    pub(super) fn new(now: Time, link: PeerIndex, budget: &LineBudget) -> Self {
+        let enough = budget.delivered() + FIRST_TRIAL_BYTES;
         Self {
             link,
             since: now,
-            enough: (!estimator.estimate().is_measured).then_some(enough),
+            enough: (!budget.estimate().is_measured).then_some(enough),
             padded_bytes: 0,
             padded_since: None,
             is_yielding: false,
@@ -63,25 +62,17 @@ impl Trial {
     }
 
     /// Whether it has its result, or has run out of time or lost its link.
-    pub(super) fn is_over(&self, now: Time, estimator: &Estimator, peers: &Peers) -> bool {
-        let has_result = self
-            .enough
-            .is_some_and(|enough| estimator.estimate().is_measured || estimator.acked() >= enough);
+    pub(super) fn is_over(&self, now: Time, budget: &LineBudget, peers: &Peers) -> bool {
+        let has_result = budget.measured_at().is_some_and(|at| at > self.since)
+            || self
+                .enough
+                .is_some_and(|enough| budget.delivered() >= enough);
         let has_padded = self.padded_since.is_some_and(|at| at + TRIAL_TIME <= now);
 
         has_result
-            || (has_padded && !self.needs_more_samples(now, estimator))
+            || (has_padded && !budget.is_measuring())
             || self.since + TRIAL_TIME_MAX <= now
             || peers.link(self.link).is_none()
-    }
-
-    /// Whether the padding has met a queue at a rate that is still unknown. Near a measured rate,
-    /// further samples would only confirm it.
-    fn needs_more_samples(&self, now: Time, estimator: &Estimator) -> bool {
-        let estimate = estimator.estimate();
-        let is_near = estimator.recent_rate(now) >= estimate.bytes_per_s / 4 * 3;
-
-        estimator.is_unsettled(self.since) && !(self.enough.is_none() && is_near)
     }
 
     /// Notes the backlog of the padding, and pauses it while frames wait for one of the `links`.
@@ -93,42 +84,6 @@ impl Trial {
         let frames_wait = links.any(|&at| peers.get(at).has_frames() && peers.get(at).room() > 0);
         if std::mem::replace(&mut self.is_yielding, frames_wait) && !frames_wait {
             peers.wake_empty(self.link);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::line::estimate::{LineEstimate, Observation};
-
-    #[test]
-    fn queue_prolongs_a_trial_unless_the_line_carries_its_measured_rate() {
-        let cases = [
-            (true, 900_000, false),
-            (true, 500_000, true),
-            (false, 900_000, true),
-        ];
-        for (is_measured, carried, is_prolonged) in cases {
-            let stored = LineEstimate::stored(1_000_000, is_measured, Duration::ZERO);
-            let mut estimator = Estimator::restored(stored);
-            let (trial, now) = (Trial::new(Time::ZERO, 0, &estimator), Time::from_secs(1));
-
-            let seen = Observation {
-                acked: carried,
-                links: 0,
-                waiting: 0,
-                has_backlog: false,
-                is_congested: false,
-                is_limited: false,
-                other_rate: 0,
-                pace: None,
-            };
-            estimator.on_written(Time::ZERO);
-            estimator.on_acked(now, seen, None);
-            estimator.on_cut(now);
-
-            assert_eq!(trial.needs_more_samples(now, &estimator), is_prolonged);
         }
     }
 }

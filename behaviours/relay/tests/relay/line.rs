@@ -3,8 +3,9 @@
 use std::{collections::VecDeque, time::Duration};
 
 use bytes::{Buf, Bytes, BytesMut};
-use opus_core::Time;
+use opus_core::{Seed, Time};
 use opus_model::Class;
+use opus_net::{AccessLine, LineShape};
 use opus_relay::{Command, Config, Forward, LineCommand, Uploaded};
 
 use crate::net::{
@@ -16,15 +17,17 @@ use crate::net::{
 const PEERS: usize = 5;
 /// Payload and wire size of a packet.
 const PACKET: usize = 1_400;
-const PACKET_WIRE: f64 = 1_470.0;
+const PACKET_WIRE: usize = 1_470;
 const STEP: Duration = Duration::from_millis(1);
+/// The transports add no packet to a longer queue of the modem.
+const QUEUE_MAX: Duration = Duration::from_millis(100);
 
 /// A source, its peers, and its line. The first peers are children, and the others are idle.
 struct Bed {
     now: Time,
     source: Forward,
     peers: Vec<Peer>,
-    line_mbit: f64,
+    modem: Modem,
     stream_mbit: f64,
     one_way: Duration,
     /// Whether the frames keep to the pace, as work for others does.
@@ -33,13 +36,15 @@ struct Bed {
     takes_frames: bool,
     /// Packets that the owner's own upload keeps in the queue, and those that it has sent.
     owner: (usize, u64),
-    /// The modem's queue. The owner's packets have no peer.
-    queue: VecDeque<(Option<usize>, Bytes)>,
-    /// Unused bytes of the line, the pace and the stream.
-    credits: [f64; 3],
+    /// Unused bytes of the pace and the stream.
+    pace_credit: f64,
+    stream_credit: f64,
     queue_ms: Vec<f64>,
     /// Bytes that the source has passed to the transports.
     sent: usize,
+    /// On a busy processor, the interval between two turns of the source. Its transports send in
+    /// the turn after the write.
+    turns: Option<Duration>,
 }
 
 struct Peer {
@@ -55,6 +60,41 @@ struct Peer {
     answers: VecDeque<(Time, BytesMut)>,
 }
 
+/// The source's line, and the packets that wait for it.
+struct Modem {
+    line: AccessLine,
+    waiting: VecDeque<Packet>,
+}
+
+struct Packet {
+    /// The owner's packets have no peer.
+    to: Option<usize>,
+    bytes: Bytes,
+    /// The start of its transmission.
+    starts: Time,
+}
+
+impl Modem {
+    fn new(mbit: u32) -> Self {
+        let shape = LineShape::kbit_per_s(1_000 * u64::from(mbit)).unbounded();
+        Self {
+            line: AccessLine::new(shape, Seed::new(0)),
+            waiting: VecDeque::new(),
+        }
+    }
+
+    fn push(&mut self, now: Time, to: Option<usize>, bytes: Bytes) {
+        let starts = now + self.line.queue(now);
+        let wire_bytes = (bytes.len() * PACKET_WIRE).div_ceil(PACKET);
+        self.line.send(now, wire_bytes).expect("unbounded");
+        self.waiting.push_back(Packet { to, bytes, starts });
+    }
+
+    fn bytes_per_s(&self) -> f64 {
+        self.line.shape.bytes_per_s.expect("has a rate") as f64
+    }
+}
+
 fn bytes_per_step(mbit: f64) -> f64 {
     mbit * 125.0
 }
@@ -68,7 +108,7 @@ fn next_frame(bytes: &mut BytesMut) -> Option<Bytes> {
 }
 
 impl Bed {
-    fn new(line_mbit: f64, stream_mbit: f64, children: usize, round_trip_ms: u64) -> Self {
+    fn new(line_mbit: u32, stream_mbit: f64, children: usize, round_trip_ms: u64) -> Self {
         let (now, me) = (Time::from_secs(1), id(PEERS));
         let mut source = Forward::new(Config::default(), me);
         let peer = |index| {
@@ -103,20 +143,29 @@ impl Bed {
             now,
             source,
             peers,
-            line_mbit,
+            modem: Modem::new(line_mbit),
             stream_mbit: 0.0,
             one_way: Duration::from_millis(round_trip_ms / 2),
             is_lent: false,
             takes_frames: true,
             owner: (0, 0),
-            queue: VecDeque::new(),
-            credits: [0.0; 3],
+            pace_credit: 0.0,
+            stream_credit: 0.0,
             queue_ms: Vec::new(),
             sent: 0,
+            turns: None,
         };
         bed.run(1);
         bed.stream_mbit = stream_mbit;
         bed
+    }
+
+    /// Changes the rate, also for the waiting packets: a line that shrinks has a longer queue.
+    fn set_line(&mut self, mbit: u32) {
+        let before = std::mem::replace(&mut self.modem, Modem::new(mbit));
+        for packet in before.waiting {
+            self.modem.push(self.now + STEP, packet.to, packet.bytes);
+        }
     }
 
     fn run(&mut self, seconds: u32) {
@@ -129,9 +178,20 @@ impl Bed {
 
     fn step(&mut self) {
         self.now = self.now + STEP;
-        self.source.handle_timeout(self.now);
+        let has_turn = self
+            .turns
+            .is_none_or(|turns| u128::from(self.now.as_micros()).is_multiple_of(turns.as_micros()));
+        if has_turn {
+            self.source.handle_timeout(self.now);
+        }
         self.publish();
-        self.enqueue();
+        if has_turn && self.turns.is_some() {
+            self.fill_modem();
+            self.write();
+        } else if has_turn {
+            self.write();
+            self.fill_modem();
+        }
         self.transmit();
         self.answer();
         while self.source.poll_event().is_some() {}
@@ -139,9 +199,9 @@ impl Bed {
 
     fn publish(&mut self) {
         static PAYLOAD: [u8; 4_000] = [0; 4_000];
-        self.credits[2] += bytes_per_step(self.stream_mbit);
-        while self.credits[2] >= PAYLOAD.len() as f64 {
-            self.credits[2] -= PAYLOAD.len() as f64;
+        self.stream_credit += bytes_per_step(self.stream_mbit);
+        while self.stream_credit >= PAYLOAD.len() as f64 {
+            self.stream_credit -= PAYLOAD.len() as f64;
             let frames = [Bytes::from_static(&PAYLOAD)];
             self.source
                 .send(self.now, OVERLAY, 0, &frames, false, false)
@@ -149,41 +209,53 @@ impl Bed {
         }
     }
 
-    /// Moves frames to the transports, and packets from there to the modem while it has room.
-    fn enqueue(&mut self) {
-        let pace = self.source.pace().filter(|_| self.is_lent);
-        let gain = pace.map_or(1e9, |pace| pace as f64 / 1e3);
-        let gain = if self.takes_frames { gain } else { 0.0 };
-        self.credits[1] = (self.credits[1] + gain).min(10.0 * gain);
+    /// All peers, beginning with another one in each step.
+    fn rotation(&self) -> impl Iterator<Item = usize> + use<> {
         let first = usize::try_from(self.now.0 / 1_000).unwrap();
-        let turns = || (first..first + PEERS).map(|turn| turn % PEERS);
-        for index in turns() {
+        (first..first + PEERS).map(|turn| turn % PEERS)
+    }
+
+    /// Moves frames to the transports.
+    fn write(&mut self) {
+        let pace = self.source.pace().filter(|_| self.is_lent);
+        let seconds = self.turns.unwrap_or(STEP).as_secs_f64();
+        let gain = pace.map_or(1e9, |pace| pace as f64 * seconds);
+        let gain = if self.takes_frames { gain } else { 0.0 };
+        self.pace_credit = (self.pace_credit + gain).min(10.0 * gain);
+        for index in self.rotation() {
             let peer = &mut self.peers[index];
             let mut has_more = true;
-            while has_more && (self.credits[1] > 0.0 || self.source.has_control(id(index))) {
+            while has_more && (self.pace_credit > 0.0 || self.source.has_control(id(index))) {
                 let mut out = BytesMut::new();
                 has_more = self.source.poll_send(self.now, id(index), &mut out, 1);
-                self.credits[1] -= out.len() as f64 * PACKET_WIRE / PACKET as f64;
+                self.pace_credit -= (out.len() * PACKET_WIRE) as f64 / PACKET as f64;
                 peer.transport.extend_from_slice(&out);
                 self.sent += out.len();
             }
-            peer.credit = peer.credit.min(PACKET_WIRE) + bytes_per_step(peer.mbit);
+            peer.credit = peer.credit.min(PACKET_WIRE as f64) + bytes_per_step(peer.mbit);
         }
-        let owned = self.queue.iter().filter(|(to, _)| to.is_none()).count();
-        self.queue
-            .extend((owned..self.owner.0).map(|_| (None, Bytes::from_static(&[0; PACKET]))));
-        let room = 100.0 * bytes_per_step(self.line_mbit) / PACKET_WIRE;
+    }
+
+    /// Moves packets from the transports to the modem while it has room.
+    fn fill_modem(&mut self) {
+        let waiting = self.modem.waiting.iter();
+        let owned = waiting.filter(|packet| packet.to.is_none()).count();
+        for _ in owned..self.owner.0 {
+            self.modem
+                .push(self.now, None, Bytes::from_static(&[0; PACKET]));
+        }
+
         let mut has_sent = true;
         while std::mem::take(&mut has_sent) {
-            for index in turns() {
+            for index in self.rotation() {
                 let peer = &mut self.peers[index];
                 let bytes = peer.transport.len().min(PACKET);
-                let queued = self.queue.len();
-                let has_room = (queued as f64) < room && queued < peer.packets_max;
+                let has_room = self.modem.line.queue(self.now) < QUEUE_MAX
+                    && self.modem.waiting.len() < peer.packets_max;
                 if bytes > 0 && peer.credit > 0.0 && has_room {
                     peer.credit -= bytes as f64;
-                    self.queue
-                        .push_back((Some(index), peer.transport.split_to(bytes).freeze()));
+                    let packet = peer.transport.split_to(bytes).freeze();
+                    self.modem.push(self.now, Some(index), packet);
                     has_sent = true;
                 }
             }
@@ -191,21 +263,18 @@ impl Bed {
     }
 
     fn transmit(&mut self) {
-        let step = bytes_per_step(self.line_mbit);
-        self.credits[0] = self.credits[0].min(0.0) + step;
-        while self.credits[0] > 0.0
-            && let Some((to, packet)) = self.queue.pop_front()
-        {
-            self.credits[0] -= packet.len() as f64 * PACKET_WIRE / PACKET as f64;
+        let is_due = |packet: &mut Packet| packet.starts < self.now + STEP;
+        while let Some(Packet { to, bytes, .. }) = self.modem.waiting.pop_front_if(is_due) {
             match to {
                 Some(to) => self.peers[to]
                     .on_the_way
-                    .push_back((self.now + self.one_way, packet)),
+                    .push_back((self.now + self.one_way, bytes)),
                 None => self.owner.1 += 1,
             }
         }
-        self.queue_ms
-            .push(self.queue.len() as f64 * PACKET_WIRE / step);
+
+        let queue = self.modem.line.queue(self.now);
+        self.queue_ms.push(queue.as_secs_f64() * 1e3);
     }
 
     fn answer(&mut self) {
@@ -232,7 +301,7 @@ impl Bed {
     fn estimate(&self) -> (f64, bool) {
         let line = self.source.line().unwrap();
         (
-            line.bytes_per_s as f64 / 125e3 / self.line_mbit,
+            line.bytes_per_s as f64 / self.modem.bytes_per_s(),
             line.is_measured,
         )
     }
@@ -240,7 +309,7 @@ impl Bed {
     #[track_caller]
     fn assert_measured(&self) {
         let (fraction, is_measured) = self.estimate();
-        let case = (self.line_mbit, self.one_way, self.is_lent);
+        let case = (self.modem.bytes_per_s(), self.one_way, self.is_lent);
         assert!(
             is_measured && (0.8..=1.2).contains(&fraction),
             "{case:?}: {fraction}, {is_measured}"
@@ -256,9 +325,9 @@ impl Bed {
 #[test]
 #[ignore = "slow"]
 fn full_line_is_measured_within_10_s() {
-    for (line_mbit, round_trip_ms) in [(1.0, 200), (8.0, 2), (20.0, 200), (200.0, 40)] {
+    for (line_mbit, round_trip_ms) in [(1, 200), (8, 2), (20, 200), (200, 40)] {
         for (children, is_lent) in [(1, false), (3, true)] {
-            let stream_mbit = 1.5 * line_mbit / children as f64;
+            let stream_mbit = 1.5 * f64::from(line_mbit) / children as f64;
             let mut bed = Bed::new(line_mbit, stream_mbit, children, round_trip_ms);
             bed.is_lent = is_lent;
             bed.run(10);
@@ -269,7 +338,7 @@ fn full_line_is_measured_within_10_s() {
 
 #[test]
 fn late_reports_do_not_inflate_the_estimate() {
-    let mut bed = Bed::new(3.0, 1.6, 4, 2);
+    let mut bed = Bed::new(3, 1.6, 4, 2);
     bed.run(10);
     for one_way_ms in [1, 150].repeat(10) {
         bed.one_way = Duration::from_millis(one_way_ms);
@@ -280,7 +349,7 @@ fn late_reports_do_not_inflate_the_estimate() {
 
 #[test]
 fn line_with_room_gives_a_lower_bound_and_no_pace() {
-    let mut bed = Bed::new(20.0, 3.0, 2, 40);
+    let mut bed = Bed::new(20, 3.0, 2, 40);
     bed.run(10);
     let (fraction, is_measured) = bed.estimate();
     assert!(
@@ -291,9 +360,22 @@ fn line_with_room_gives_a_lower_bound_and_no_pace() {
 }
 
 #[test]
+fn busy_processor_is_no_queue_but_hides_no_long_one() {
+    for (line_mbit, is_full) in [(50, false), (4, true)] {
+        let mut bed = Bed::new(line_mbit, 3.0, 2, 40);
+        bed.is_lent = true;
+        bed.turns = Some(Duration::from_millis(23));
+        bed.run(10);
+
+        assert_eq!(bed.estimate().1, is_full, "{line_mbit} Mbit/s");
+        assert_eq!(bed.source.pace().is_some(), is_full, "{line_mbit} Mbit/s");
+    }
+}
+
+#[test]
 fn slow_peer_says_nothing_about_the_line() {
     for children in [1, 3] {
-        let mut bed = Bed::new(20.0, 3.0, children, 40);
+        let mut bed = Bed::new(20, 3.0, children, 40);
         bed.peers[0].mbit = 1.0;
         bed.run(10);
         assert!(!bed.estimate().1, "{children} children");
@@ -306,7 +388,7 @@ fn slow_peer_says_nothing_about_the_line() {
 
 #[test]
 fn queue_of_the_owner_does_not_measure_steady_traffic_without_reports() {
-    let mut bed = Bed::new(20.0, 0.0, 1, 20);
+    let mut bed = Bed::new(20, 0.0, 1, 20);
     for second in 1..=15 {
         bed.owner.0 = if second > 6 { 60 } else { 0 };
         let uploaded = Uploaded {
@@ -322,7 +404,7 @@ fn queue_of_the_owner_does_not_measure_steady_traffic_without_reports() {
 
 #[test]
 fn first_trial_measures_a_slow_line_and_ends_early_on_a_fast_one() {
-    for (line_mbit, round_trip_ms) in [(2.0, 40), (8.0, 100), (200.0, 20)] {
+    for (line_mbit, round_trip_ms) in [(2, 40), (8, 100), (200, 20)] {
         let mut bed = Bed::new(line_mbit, 0.0, 1, round_trip_ms);
         bed.is_lent = true;
         bed.source.command(bed.now, Command::Line(LineCommand::Try));
@@ -337,7 +419,7 @@ fn first_trial_measures_a_slow_line_and_ends_early_on_a_fast_one() {
 fn padding_delays_reports_to_the_neighbour_only_briefly() {
     // Two small frames a second share the link in the second case.
     for stream_mbit in [0.0, 0.064] {
-        let mut bed = Bed::new(1.0, stream_mbit, 1, 2);
+        let mut bed = Bed::new(1, stream_mbit, 1, 2);
         bed.is_lent = true;
         bed.source.command(bed.now, Command::Line(LineCommand::Try));
 
@@ -347,7 +429,7 @@ fn padding_delays_reports_to_the_neighbour_only_briefly() {
             waiting_max = waiting_max.max(bed.peers[0].transport.len());
         }
 
-        let wait_ms = waiting_max as f64 / bytes_per_step(bed.line_mbit);
+        let wait_ms = 1e3 * waiting_max as f64 / bed.modem.bytes_per_s();
         assert!(wait_ms < 400.0, "{stream_mbit}: {wait_ms} ms");
         bed.assert_measured();
     }
@@ -355,7 +437,7 @@ fn padding_delays_reports_to_the_neighbour_only_briefly() {
 
 #[test]
 fn trial_measures_a_slow_line_on_which_only_two_packets_queue() {
-    let mut bed = Bed::new(1.0, 0.0, 1, 2);
+    let mut bed = Bed::new(1, 0.0, 1, 2);
     bed.is_lent = true;
     bed.peers[0].packets_max = 2;
     bed.source.command(bed.now, Command::Line(LineCommand::Try));
@@ -366,7 +448,7 @@ fn trial_measures_a_slow_line_on_which_only_two_packets_queue() {
 
 #[test]
 fn trial_with_a_slow_neighbour_says_nothing_about_the_line() {
-    let mut bed = Bed::new(20.0, 0.0, 1, 20);
+    let mut bed = Bed::new(20, 0.0, 1, 20);
     bed.is_lent = true;
     bed.peers[0].mbit = 1.0;
 
@@ -380,7 +462,7 @@ fn trial_with_a_slow_neighbour_says_nothing_about_the_line() {
 
 #[test]
 fn trial_that_waits_for_frames_still_measures_the_line() {
-    let mut bed = Bed::new(2.0, 0.2, 1, 20);
+    let mut bed = Bed::new(2, 0.2, 1, 20);
     bed.is_lent = true;
     bed.run(1);
     bed.takes_frames = false;
@@ -396,39 +478,23 @@ fn trial_that_waits_for_frames_still_measures_the_line() {
 }
 
 #[test]
-fn doubt_of_two_children_counts_only_after_a_backlog() {
-    for (line_mbit, is_measured) in [(100.0, false), (1.0, true)] {
-        let mut bed = Bed::new(100.0, 2.0, 2, 20);
-        bed.run(3);
-        bed.line_mbit = line_mbit;
-        bed.run(1);
-        let doubt = LineCommand::Doubt { is_shared: true };
-        bed.source.command(bed.now, Command::Line(doubt));
+fn line_that_shrinks_is_measured_but_a_slow_child_is_not() {
+    for (line_mbit, child_mbit, counts) in [(100, 1.0, false), (1, 100.0, true)] {
+        for children in [1, 2] {
+            let mut bed = Bed::new(100, 2.0, children, 20);
+            bed.run(3);
+            bed.set_line(line_mbit);
+            bed.peers[0].mbit = child_mbit;
+            bed.run(4);
 
-        assert_eq!(bed.estimate().1, is_measured, "{line_mbit}");
-        assert_eq!(bed.source.line_backlog_at().is_some(), is_measured);
-    }
-}
-
-#[test]
-fn doubt_of_one_child_counts_only_on_a_full_line() {
-    for (line_mbit, child_mbit, counts) in [(100.0, 1.0, false), (1.0, 100.0, true)] {
-        let mut bed = Bed::new(100.0, 2.0, 1, 20);
-        bed.run(3);
-        (bed.line_mbit, bed.peers[0].mbit) = (line_mbit, child_mbit);
-        bed.run(4);
-
-        let before = bed.source.line();
-        let doubt = LineCommand::Doubt { is_shared: false };
-        bed.source.command(bed.now, Command::Line(doubt));
-        assert_eq!(bed.source.line() != before, counts, "{before:?}");
-        assert_eq!(bed.estimate().1, counts);
+            assert_eq!(bed.estimate().1, counts, "{children}: {:?}", bed.estimate());
+        }
     }
 }
 
 #[test]
 fn trial_of_a_measured_gigabit_line_sends_bounded_padding() {
-    let bed = after_trial(Bed::new(1_000.0, 0.0, 1, 20), 125_000_000);
+    let bed = after_trial(Bed::new(1_000, 0.0, 1, 20), 125_000_000);
     assert!((30 << 20..34 << 20).contains(&bed.sent), "{}", bed.sent);
 
     // The early end must not lower the estimate.
@@ -437,7 +503,7 @@ fn trial_of_a_measured_gigabit_line_sends_bounded_padding() {
 
 #[test]
 fn three_bounded_trials_find_that_a_fast_line_has_doubled() {
-    let mut bed = after_trial(Bed::new(200.0, 0.0, 1, 20), 12_500_000);
+    let mut bed = after_trial(Bed::new(200, 0.0, 1, 20), 12_500_000);
     for _ in 0..2 {
         bed.run(10);
         bed.source.command(bed.now, Command::Line(LineCommand::Try));
@@ -461,7 +527,7 @@ fn after_trial(mut bed: Bed, bytes_per_s: u64) -> Bed {
 
 #[test]
 fn transports_that_loss_slows_down_keep_the_estimate() {
-    let mut bed = Bed::new(20.0, 15.0, 2, 40);
+    let mut bed = Bed::new(20, 15.0, 2, 40);
     bed.run(5);
     bed.peers.iter_mut().for_each(|peer| peer.mbit = 2.0);
     bed.run(15);
@@ -470,7 +536,7 @@ fn transports_that_loss_slows_down_keep_the_estimate() {
 
 #[test]
 fn work_for_others_keeps_the_queue_short_and_yields() {
-    let mut bed = Bed::new(20.0, 15.0, 2, 20);
+    let mut bed = Bed::new(20, 15.0, 2, 20);
     bed.is_lent = true;
     bed.run(5);
     bed.run(5);
@@ -478,7 +544,7 @@ fn work_for_others_keeps_the_queue_short_and_yields() {
     bed.owner.0 = 12;
     bed.run(5);
     bed.run(5);
-    let share = bed.owner.1 as f64 * PACKET_WIRE / (5_000.0 * bytes_per_step(20.0));
+    let share = bed.owner.1 as f64 * PACKET_WIRE as f64 / (5_000.0 * bytes_per_step(20.0));
     assert!(share >= 0.7, "{share}");
     bed.owner.0 = 0;
     bed.run(10);
@@ -489,10 +555,10 @@ fn work_for_others_keeps_the_queue_short_and_yields() {
 #[ignore = "slow"]
 fn estimate_follows_a_line_that_shrinks_and_recovers() {
     for is_lent in [false, true] {
-        let mut bed = Bed::new(20.0, 15.0, 2, 40);
+        let mut bed = Bed::new(20, 15.0, 2, 40);
         bed.is_lent = is_lent;
-        for line_mbit in [20.0, 2.0, 20.0, 12.0] {
-            bed.line_mbit = line_mbit;
+        for line_mbit in [20, 2, 20, 12] {
+            bed.set_line(line_mbit);
             bed.run(10);
             bed.assert_measured();
         }
@@ -502,12 +568,12 @@ fn estimate_follows_a_line_that_shrinks_and_recovers() {
 
 #[test]
 fn trial_finds_a_recovered_line_and_an_idle_node_sends_nothing() {
-    let mut bed = Bed::new(2.0, 2.0, 2, 20);
+    let mut bed = Bed::new(2, 2.0, 2, 20);
     bed.is_lent = true;
     bed.run(6);
     bed.stream_mbit = 0.0;
     bed.run(6);
-    bed.line_mbit = 8.0;
+    bed.set_line(8);
     bed.run(5);
     assert!(
         bed.source

@@ -14,6 +14,7 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use opus_core::{NodeId, OverlayId, Rng, Seed, Time};
 use opus_model::Class;
+use opus_net::{AccessLine, LineShape};
 use opus_relay::{
     Command, Config, Delivery, Event, FlowId, FlowStats, Forward, FrameKind, FrameResult, Header,
     SendError, SentBatch,
@@ -104,7 +105,7 @@ pub(crate) struct Net {
     queue: BTreeMap<(Time, u64), Ev>,
     counter: u64,
     last: BTreeMap<(usize, usize), Time>,
-    busy: BTreeMap<(usize, usize), Time>,
+    lines: BTreeMap<(usize, usize), AccessLine>,
     rng: Rng,
     pub(crate) parents: Vec<Option<usize>>,
     pub(crate) bytes_sent: u64,
@@ -171,7 +172,7 @@ impl Net {
             queue: BTreeMap::new(),
             counter: 0,
             last: BTreeMap::new(),
-            busy: BTreeMap::new(),
+            lines: BTreeMap::new(),
             rng: Seed::new(opus_core::testing::test_seed(seed))
                 .derive("net", 0)
                 .rng(),
@@ -426,8 +427,8 @@ impl Net {
 
     fn fetch(&mut self, from: usize, to: usize) {
         while !self.unread.contains(&(from, to)) {
-            let busy = self.busy.get(&(from, to)).copied().unwrap_or_default();
-            if busy - self.now > BUFFERED {
+            let line = self.lines.get(&(from, to));
+            if line.is_some_and(|line| line.queue(self.now) > BUFFERED) {
                 self.counter += 1;
                 let at = self.now + BUFFERED;
                 let writable = Ev::Writable { from, to };
@@ -459,14 +460,12 @@ impl Net {
         if is_data {
             *self.sends.entry((from, to)).or_default() += 1;
         }
-        let mut starts = self.now;
-        if let Some(rate) = self.rate {
-            let busy = self.busy.entry((from, to)).or_default();
-            starts = starts.max(*busy);
-            let micros = (frame.len() as u64 + 4) * 1_000_000 / rate.max(1);
-            starts = starts + Duration::from_micros(micros);
-            *busy = starts;
-        }
+
+        let idle = || AccessLine::new(LineShape::default().unbounded(), Seed::new(0));
+        let line = self.lines.entry((from, to)).or_insert_with(idle);
+        line.shape.bytes_per_s = self.rate;
+        let starts = line.send(self.now, frame.len() + 4).expect("unbounded");
+
         if self.rng.random_bool(faults.loss) {
             return;
         }
