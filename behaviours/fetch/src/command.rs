@@ -14,6 +14,11 @@ use crate::{
     wire::{HolderDuty, HolderState},
 };
 
+/// Mean interval between the first reports of two spares, if all nodes are willing.
+const REPORT_SPACING: Duration = Duration::from_millis(10);
+/// Upper limit of the time that these reports take together.
+const REPORT_SPREAD_MAX: Duration = Duration::from_secs(60);
+
 /// A command from the local node.
 #[derive(Clone, Debug)]
 pub enum Command {
@@ -28,6 +33,15 @@ pub enum Command {
     Send(NodeId, PieceRef, Option<Bytes>),
     /// A piece is missing or damaged, and goes before all others.
     Need(OverlayId, Digest),
+    /// Sets this node's entry in the replica list of a site. It stays until it is replaced.
+    Entry {
+        /// The site.
+        app: OverlayId,
+        /// `None` if the replica takes no clients.
+        entry: Option<Bytes>,
+        /// Whether it must not wait for the site's next report.
+        is_urgent: bool,
+    },
     /// Answers an [`Event::Logs`] with its number, the number of the next line, and the lines.
     Lines(OverlayId, u64, u64, Vec<String>),
 }
@@ -45,6 +59,11 @@ pub enum Event {
     Logs(OverlayId, u64),
     /// Output of the replica at another node.
     Lines(OverlayId, NodeId, Vec<String>),
+    /// At the root: the entries of all other holders that it can reach. Emitted after each change,
+    /// and every 4 s unless there are none.
+    Entries(OverlayId, Vec<(NodeId, Bytes)>),
+    /// This root has left a holder's report about a site unanswered.
+    Unanswered(OverlayId, NodeId),
 }
 
 /// A piece of one release.
@@ -83,13 +102,19 @@ pub struct HostingTerms {
     pub is_watched: bool,
     /// Whether it is a static site, whose reports take turns while nothing changes.
     pub is_site: bool,
-    /// The period over which the spares of the network spread their first reports.
-    pub report_spread: Duration,
+    /// The size of the network, or 0 if it is unknown.
+    pub nodes: u64,
     /// The state of this node's copy.
     pub state: HolderState,
 }
 
 impl HostingTerms {
+    /// The period over which the spares of the network spread their first reports.
+    pub(crate) fn report_spread(&self) -> Duration {
+        let nodes = self.nodes.try_into().unwrap_or(u32::MAX);
+        (REPORT_SPACING * nodes).min(REPORT_SPREAD_MAX)
+    }
+
     pub(crate) fn allows(&self, node: NodeId) -> bool {
         let hosts = self.hosts.as_ref();
         hosts.is_none_or(|hosts| hosts.contains(&node)) && !self.guests.contains(&node)

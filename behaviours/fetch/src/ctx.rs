@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use opus_core::{Contact, Lane, NodeId, Output, OverlayId, Rng, Time};
 
 use crate::{
@@ -30,6 +31,8 @@ pub(crate) struct SpreadCtx {
     dialled: BTreeMap<NodeId, Time>,
     receivers: BTreeMap<NodeId, Time>,
     pub(crate) turns: ReportTurns,
+    /// This node's entries. Bounded by its replicas.
+    pub(crate) entries: BTreeMap<OverlayId, Bytes>,
 }
 
 impl SpreadCtx {
@@ -43,6 +46,7 @@ impl SpreadCtx {
             dialled: BTreeMap::new(),
             receivers: BTreeMap::new(),
             turns: ReportTurns::new(),
+            entries: BTreeMap::new(),
         }
     }
 

@@ -8,6 +8,7 @@ use rand::RngExt as _;
 use crate::{
     command::{Event, HostingTerms, PieceRef},
     ctx::SpreadCtx,
+    entries::ListedEntries,
     tracker::HolderTable,
     transfer::{PieceTransfer, TransferOutput, WINDOW_BYTES_MAX},
     turns::SPARE_INTERVAL,
@@ -33,6 +34,7 @@ pub struct Holding {
     pub(crate) transfer: PieceTransfer,
     /// Present at the root.
     table: Option<HolderTable>,
+    listed: ListedEntries,
     keeps_copy: bool,
     /// The most copies that other nodes have kept at once.
     copies_peak: usize,
@@ -40,6 +42,10 @@ pub struct Holding {
     /// When the root or the release changed, plus a spare's random delay.
     first_report: Time,
     last_report: Option<(Time, Holder)>,
+    /// Whether the entry has changed urgently since the last report.
+    has_new_entry: bool,
+    /// The time of the first report that has neither an answer nor an [`Event::Unanswered`].
+    unanswered_since: Option<Time>,
     /// The time by which a standing report must be repeated.
     pub(crate) promised_report: Time,
     /// Until this time, the origin leaves the clients to other nodes.
@@ -54,12 +60,15 @@ impl Holding {
             app,
             transfer: transfer_from(ctx, terms.origin),
             table: None,
+            listed: ListedEntries::default(),
             keeps_copy: terms.has_content,
             copies_peak: 0,
             terms,
             roster: None,
             first_report: ctx.now,
             last_report: None,
+            has_new_entry: false,
+            unanswered_since: None,
             promised_report: Time::ZERO,
             relieved_until: Time::ZERO,
             log_positions: BTreeMap::new(),
@@ -139,6 +148,7 @@ impl Holding {
                 }
             }
             table.push_changes(ctx, self.app, &self.terms, &roster);
+            self.listed.poll(ctx, self.app, table.entries(&self.terms));
             self.on_roster(ctx, keeps_copy, roster);
         } else {
             self.table = None;
@@ -183,6 +193,13 @@ impl Holding {
         }
     }
 
+    pub(crate) fn on_new_entry(&mut self, ctx: &mut SpreadCtx) {
+        self.has_new_entry = true;
+        if self.root() != Some(ctx.me.id) {
+            self.report(ctx, self.own_report(ctx));
+        }
+    }
+
     pub(crate) fn on_connected(&mut self, peer: NodeId) {
         let is_standing = self.edition().is_some() && self.duty() < HolderDuty::Spare;
         if self.root() == Some(peer) && (is_standing || !self.is_answered()) {
@@ -208,6 +225,7 @@ impl Holding {
             }
             Subject::Roster(keeps_copy, mut roster) if self.root() == Some(from) => {
                 ctx.turns.on_roster(ctx.now, from);
+                self.unanswered_since = None;
                 if roster.edition.is_some()
                     && roster.holders.is_empty()
                     && let Some((_, known)) = self.roster.take()
@@ -249,6 +267,7 @@ impl Holding {
             bytes: self.transfer.bytes(),
             state: self.terms.state.clone(),
             standing: None,
+            entry: None,
         };
         if !self.is_complete() && ctx.now - self.transfer.last_progress() > STALL_TIMEOUT {
             let problem = "no node within reach sends the missing pieces; deploy the content again";
@@ -333,15 +352,24 @@ impl Holding {
             }
         }
 
-        if !self.is_report_due(ctx, root.id, &own) {
+        let overdue = self
+            .unanswered_since
+            .take_if(|sent| ctx.now - *sent >= BUSY_INTERVAL);
+        if overdue.is_some() && self.terms.is_site && own.duty < HolderDuty::Spare {
+            ctx.emit(Event::Unanswered(self.app, root.id));
+        }
+
+        let is_due = self.is_report_due(ctx, root.id, &own);
+        if !is_due && !self.has_new_entry {
             return;
         }
-        let is_paced = self.last_report.is_none() && !self.terms.is_watched;
+        let is_paced = !is_due || (self.last_report.is_none() && !self.terms.is_watched);
         if is_paced && !ctx.turns.pace.take(ctx.now) {
             return;
         }
 
         let mut report = own.clone();
+        report.entry = ctx.entries.get(&self.app).cloned();
         if self.terms.is_site && !self.terms.is_watched {
             let edition = self.edition().filter(|_| self.last_report.is_some());
             report.standing = Some(Standing { intervals, edition });
@@ -349,9 +377,15 @@ impl Holding {
         ctx.reach(&root);
         ctx.send(root.id, self.app, Subject::Report(Box::new(report)));
 
-        ctx.turns.with(root.id).reported_at = ctx.now;
+        if self.terms.is_site {
+            ctx.turns.with(root.id).reported_at = ctx.now;
+        }
+        // Any roster counts as an answer, so a new entry is sent twice.
+        let intervals = if self.has_new_entry { 1 } else { intervals };
         self.promised_report = ctx.now + self.idle_interval(&own) * intervals.into();
         self.last_report = Some((ctx.now, own));
+        self.has_new_entry = false;
+        self.unanswered_since.get_or_insert(ctx.now);
     }
 
     /// Present if the root has accepted the last report as a standing one.
@@ -373,8 +407,9 @@ impl Holding {
         } else {
             0.0
         };
-        self.first_report = ctx.now + self.terms.report_spread.mul_f64(share);
+        self.first_report = ctx.now + self.terms.report_spread().mul_f64(share);
         self.last_report = None;
+        self.unanswered_since = None;
     }
 
     fn is_report_due(&self, ctx: &mut SpreadCtx, root: NodeId, own: &Holder) -> bool {

@@ -5,11 +5,13 @@
 //! many of them as the spec wants copies, and remembers the others as *spares*. Its reply, the
 //! *roster*, lists all holders. They request the pieces that they lack from each other, as an
 //! [`opus_crowd::Crowd`] decides, and verify each one. The *origin*, where the owner has deployed,
-//! also collects the replicas' output.
+//! also collects the replicas' output. The reports about a static site also carry the entries of
+//! its replica list.
 //!
 //! The machine, [`Spread`], keeps no content. The node's store reads and writes the pieces, which a
-//! [`manifest`] lists. [`CopyProgress`], [`CopyRoom`] and [`ReleaseChoice`] make the decisions
-//! about each copy, and [`Standby`] about its process.
+//! [`manifest`] lists. [`HostingRole`] decides whether the node holds and serves an application.
+//! [`CopyProgress`], [`CopyRoom`] and [`ReleaseChoice`] make the decisions about each copy, and
+//! [`Standby`] about its process.
 //!
 //! `send` and `receive` move their files with the same [`PieceTransfer`]. [`tree`] is their
 //! manifest, and [`offer`] has their messages.
@@ -29,6 +31,7 @@ mod choice;
 mod command;
 mod ctx;
 mod digest;
+mod entries;
 mod holding;
 mod machine;
 pub mod manifest;
@@ -36,6 +39,7 @@ mod mirror;
 pub mod module;
 pub mod offer;
 mod progress;
+mod role;
 mod room;
 mod standby;
 #[cfg(test)]
@@ -54,6 +58,7 @@ pub use crate::{
     machine::Spread,
     mirror::{FetchWindow, MirrorChoice},
     progress::{CopyFacts, CopyProgress, DiskCommand},
+    role::{Clearance, Consent, Headroom, HostingFacts, HostingRole},
     room::{CopyRoom, RoomShortage},
     standby::{Standby, StandbyFacts, StandbyStop},
     transfer::{PieceTransfer, TransferOutput, WINDOW_BYTES_MAX},

@@ -8,6 +8,7 @@ use crate::{
     command::{Command, Event},
     ctx::SpreadCtx,
     holding::Holding,
+    role::{HostingFacts, HostingRole},
     wire::{Holder, Message, Subject},
 };
 
@@ -36,6 +37,11 @@ impl Spread {
     /// This node's part in an application.
     pub fn holding(&self, app: OverlayId) -> Option<&Holding> {
         self.apps.get(&app)
+    }
+
+    /// This node's role in an application, whether or not the machine follows it.
+    pub fn role(&self, now: Time, app: OverlayId, facts: HostingFacts) -> HostingRole {
+        HostingRole::new(now, facts, self.holding(app))
     }
 
     /// This node's state in each application that it follows.
@@ -93,6 +99,17 @@ impl Spread {
                 let holding = self.apps.get_mut(&app)?;
                 holding.transfer.need(ctx.now, digest);
                 holding.drain(ctx);
+            }
+            Command::Entry {
+                app,
+                entry,
+                is_urgent,
+            } => {
+                ctx.entries.remove(&app);
+                ctx.entries.extend(entry.map(|entry| (app, entry)));
+                if is_urgent {
+                    self.apps.get_mut(&app)?.on_new_entry(ctx);
+                }
             }
             Command::Lines(app, first, next, lines) => {
                 let origin = self.apps.get(&app)?.terms.origin;

@@ -12,6 +12,7 @@ use opus_core::{
     Contact, NodeId, Offence, OverlayId, Seed, Time,
     testing::{LinkFault, Net, node, test_seed},
 };
+use opus_net::{AccessLine, LineShape};
 use rand::{RngExt as _, seq::IndexedRandom as _};
 
 use crate::{
@@ -44,6 +45,25 @@ fn piece(number: usize) -> Bytes {
     vec![u8::try_from(number).unwrap(); PART_BYTES / 8 * (number % 24 + 1)].into()
 }
 
+/// The terms of a spare for a site whose origin and root is node 0.
+pub(crate) fn site_terms(copies: usize) -> HostingTerms {
+    HostingTerms {
+        manifest: MANIFEST,
+        copies,
+        origin: node(0),
+        hosts: None,
+        guests: [].into(),
+        root: Some(Contact::bare(node(0))),
+        epoch: 1,
+        duty: HolderDuty::Spare,
+        has_content: false,
+        is_watched: false,
+        is_site: true,
+        nodes: 10,
+        state: HolderState::default(),
+    }
+}
+
 impl Volunteers {
     fn new(nodes: u32, copies: usize) -> Self {
         let machines = (0..nodes).map(|it| {
@@ -52,24 +72,9 @@ impl Volunteers {
                 Spread::new(node(it), Seed::new(test_seed(it.into())).rng()),
             )
         });
-        let terms = HostingTerms {
-            manifest: MANIFEST,
-            copies,
-            origin: node(0),
-            hosts: None,
-            guests: [].into(),
-            root: Some(Contact::bare(node(0))),
-            epoch: 1,
-            duty: HolderDuty::Spare,
-            has_content: false,
-            is_watched: false,
-            is_site: true,
-            report_spread: Duration::from_millis(100),
-            state: HolderState::default(),
-        };
         Self {
             net: Net::new(machines),
-            terms,
+            terms: site_terms(copies),
             holders: BTreeSet::new(),
             senders: Vec::new(),
             liar: None,
@@ -90,19 +95,20 @@ impl Volunteers {
         all.content = (0..pieces).map(full_piece).collect();
 
         // The busy links of a sender share its rate equally.
-        let mut links: BTreeMap<NodeId, BTreeMap<NodeId, Time>> = BTreeMap::new();
+        let mut links: BTreeMap<NodeId, BTreeMap<NodeId, AccessLine>> = BTreeMap::new();
         all.net.set_fault(move |now, from, to, message| {
             let Subject::Transfer(_, TransferStep::Part(_, _, part)) = &message.1 else {
                 return LinkFault::Deliver;
             };
 
-            let free_at = links.entry(from).or_default();
-            free_at.retain(|_, at| *at > now);
-            let start = *free_at.entry(to).or_insert(now);
-            let shared_bytes = (part.len() * free_at.len()) as u64;
-            let end = start + Duration::from_micros(shared_bytes * 1_000_000 / rate_of(from));
-            free_at.insert(to, end);
-            LinkFault::Late(end - now)
+            let busy = links.entry(from).or_default();
+            busy.retain(|_, link| !link.queue(now).is_zero());
+            let sharers = busy.len() + usize::from(!busy.contains_key(&to));
+
+            let idle = || AccessLine::new(LineShape::default().unbounded(), Seed::new(0));
+            let link = busy.entry(to).or_insert_with(idle);
+            link.shape.bytes_per_s = Some(rate_of(from) / sharers as u64);
+            LinkFault::Late(link.send(now, part.len()).unwrap() - now)
         });
         all
     }

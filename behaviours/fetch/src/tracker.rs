@@ -2,6 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
+use bytes::Bytes;
 use opus_core::{Contact, NodeId, OverlayId, Time};
 use rand::RngExt as _;
 
@@ -107,8 +108,13 @@ impl HolderTable {
     pub(crate) fn on_disconnected(&mut self, now: Time, node: NodeId) {
         const INTERVALS_MAX: u16 = 5;
 
-        if let Some(row) = self.rows.get_mut(&node)
-            && row.holder.duty < HolderDuty::Spare
+        let Some(row) = self.rows.get_mut(&node) else {
+            return;
+        };
+
+        // The node may return without its replica.
+        row.holder.entry = None;
+        if row.holder.duty < HolderDuty::Spare
             && let Some(standing) = &mut row.holder.standing
             && standing.intervals > INTERVALS_MAX
         {
@@ -286,6 +292,12 @@ impl HolderTable {
             .map(|it| &it.holder.contact)
     }
 
+    pub(crate) fn entries(&self, terms: &HostingTerms) -> Vec<(NodeId, Bytes)> {
+        let rows = self.rows.iter().filter(|&(&node, _)| terms.allows(node));
+        rows.filter_map(|(&node, row)| Some((node, row.holder.entry.clone()?)))
+            .collect()
+    }
+
     pub(crate) fn roster(&self, now: Time, terms: &HostingTerms) -> HolderRoster {
         let mut rows: Vec<_> = self.rows.values().collect();
         rows.sort_by_key(|it| (it.duty(), it.joined));
@@ -295,10 +307,11 @@ impl HolderTable {
                 .map(|it| Holder {
                     duty: it.duty(),
                     standing: None,
+                    entry: None,
                     ..it.holder.clone()
                 })
                 .collect(),
-            is_settled: now - self.started >= SETTLING + terms.report_spread,
+            is_settled: now - self.started >= SETTLING + terms.report_spread(),
             edition: None,
         }
     }

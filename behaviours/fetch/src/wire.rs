@@ -13,6 +13,8 @@ pub const PART_BYTES: usize = 16 << 10;
 pub(crate) const ROSTER_MAX: usize = 32;
 /// Maximum length of a problem's description, bytes.
 const PROBLEM_BYTES_MAX: usize = 400;
+/// Maximum size of an entry, bytes. One with its addresses and a permit needs less than a third.
+const ENTRY_BYTES_MAX: usize = 4 << 10;
 
 /// A message about one application.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +81,9 @@ pub struct Holder {
     /// Present in the reports about a site, unless a user waits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) standing: Option<Standing>,
+    /// Present in a report about a site, while the node's replica takes clients.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) entry: Option<Bytes>,
 }
 
 /// Makes a report *stand*: it stays valid while its node sends any reports to this root.
@@ -152,6 +157,13 @@ impl Holder {
     }
 
     fn check(&mut self) -> Result<(), Malformed> {
+        if self
+            .entry
+            .as_ref()
+            .is_some_and(|entry| entry.len() > ENTRY_BYTES_MAX)
+        {
+            return Err(Malformed::Invalid("entry too long"));
+        }
         self.shorten_problem();
         self.contact.check()
     }
@@ -205,7 +217,17 @@ mod tests {
                 intervals: 12,
                 edition: Some(13),
             }),
+            entry: Some("entry".into()),
         }
+    }
+
+    #[test]
+    fn rejects_an_oversized_entry() {
+        let mut holder = holder();
+        holder.entry = Some(vec![0; ENTRY_BYTES_MAX].into());
+        assert_eq!(holder.check(), Ok(()));
+        holder.entry = Some(vec![0; ENTRY_BYTES_MAX + 1].into());
+        assert!(holder.check().is_err());
     }
 
     #[test]
@@ -218,6 +240,7 @@ mod tests {
         let plain = Holder {
             state: HolderState::default(),
             standing: None,
+            entry: None,
             ..holder()
         };
 

@@ -13,7 +13,7 @@ use crate::{
     access,
     apps::DirectoryCommand,
     help,
-    plans::{Job, Planned},
+    plans::{Job, LinkTransport, Planned},
     policy::Lending,
     routes::{Page, Replica, Serving},
     uplink::Traffic,
@@ -31,8 +31,8 @@ pub enum Command {
     Path {
         /// The far end.
         peer: NodeId,
-        /// Present over QUIC.
-        sample: Option<opus_probe::TransportSample>,
+        /// The measurement of the connection that carries frames, if its transport has one.
+        sample: Option<(LinkTransport, opus_probe::TransportSample)>,
         /// Whether there is a connection through a circuit relay.
         has_circuit: bool,
     },
@@ -107,6 +107,21 @@ pub enum Command {
         /// The status, repeated every few seconds, or `None` if the replica has stopped accepting
         /// clients.
         serving: Option<Serving>,
+    },
+    /// At the root of a site: the entries of all other holders, from `fetch`. Repeat it every few
+    /// seconds.
+    Entries {
+        /// The site's overlay.
+        overlay: OverlayId,
+        /// Each holder, with its last [`Event::Entry`].
+        entries: Vec<(NodeId, Vec<u8>)>,
+    },
+    /// Reports that the root of a held site has left a report of `fetch` unanswered.
+    Unanswered {
+        /// The site's overlay.
+        overlay: OverlayId,
+        /// The node that got the report.
+        root: NodeId,
     },
     /// Asks a replica that this node cannot dial to dial this node instead. Requires a subscription
     /// to the service.
@@ -242,6 +257,15 @@ pub enum Event {
         /// Slots needed for one lookup per second.
         need: f32,
     },
+    /// This holder's entry in the replica list of a site, for the reports of `fetch`.
+    Entry {
+        /// The site's overlay.
+        overlay: OverlayId,
+        /// `None` if the replica takes no clients.
+        entry: Option<Vec<u8>>,
+        /// Whether more than the node's position has changed.
+        is_urgent: bool,
+    },
     /// The reply to [`Command::ListReplicas`].
     ReplicaPage {
         /// The service's overlay.
@@ -278,7 +302,8 @@ pub enum Event {
     /// A job takes a few milliseconds, or up to a second with many sinks.
     Plan(Box<Job>),
     /// The direct path between a root and a sink of its plan is dead. The driver should close the
-    /// silent connections, and connect again, through a circuit relay if necessary.
+    /// silent connections, and connect again, through a circuit relay if necessary. It repeats each
+    /// second.
     Unreachable(NodeId),
 }
 

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use opus_core::Backoff;
+
 /// Maximum number of local attachments, of which hosted sites may take half. Overflow: refused.
 pub(crate) const ATTACHMENTS_MAX: usize = 2_048;
 /// Maximum number of services with subscriptions or replicas at this node: one for each site of a
@@ -17,10 +19,8 @@ pub(crate) const MESSAGES_PER_S: u32 = 256;
 /// Interval between two digests to a random peer.
 pub(crate) const SYNC_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Delay before the first retry of an unanswered join. It doubles with each retry.
-pub(crate) const JOIN_RETRY_MIN: Duration = Duration::from_secs(1);
-/// Maximum delay between two joins.
-pub(crate) const JOIN_RETRY_MAX: Duration = Duration::from_secs(60);
+/// Delay before the retry of an unanswered join.
+pub(crate) const JOIN_RETRY: Backoff = Backoff::from_secs(1, 60);
 /// Chance per second that a receiver at home opens a circuit to its root for upkeep.
 pub(crate) const CIRCUIT_CHANCE: f64 = 0.1;
 /// Time in which a root must confirm that it has a live source.

@@ -16,6 +16,7 @@ use crate::{
     apps::{Attachments, Directory},
     command::Event,
     config::{self, Config},
+    election::Elections,
     policy::{Carry, Lending, LineRate, Restraint},
     timer::Timer,
     wire::{EPOCH_SHIFT, Message},
@@ -38,13 +39,12 @@ pub(crate) struct Ctx {
     pub(crate) directory: Directory,
     pub(crate) attachments: Attachments,
     pub(crate) access: Permits,
+    pub(crate) elections: Elections,
     /// The owner's policy and limits, as the driver last reported them.
     pub(crate) policy: Lending,
     /// `None` while no peer is beyond this node's line.
     pub(crate) line: Option<LineRate>,
     links: ConnectedPeers,
-    /// The reasons for keeping each dialled peer. Bounded by the parts that hold them.
-    interests: BTreeMap<NodeId, BTreeSet<(OverlayId, Interest)>>,
     counters: Counters,
 }
 
@@ -54,6 +54,8 @@ struct ConnectedPeers {
     allowances: BoundedMap<NodeId, Bucket>,
     /// See [`crate::Command::Helpers`].
     helpers: Vec<Contact>,
+    /// The reasons for keeping each dialled peer. Bounded by the parts that hold them.
+    interests: BTreeMap<NodeId, BTreeSet<(OverlayId, Interest)>>,
 }
 
 /// The sources of ids, generations and epochs.
@@ -104,6 +106,7 @@ impl Ctx {
             outputs: VecDeque::new(),
             access: Permits::new(me.id, &config.network, &config.access),
             me,
+            elections: Elections::default(),
             position: None,
             draining: false,
             directory: Directory::new(&config.network, config.apps_max, config.charter.clone()),
@@ -111,10 +114,10 @@ impl Ctx {
             policy: Lending::default(),
             line: None,
             links: ConnectedPeers {
+                interests: BTreeMap::new(),
                 allowances: BoundedMap::new(config::PEERS_MAX),
                 helpers: Vec::new(),
             },
-            interests: BTreeMap::new(),
             counters: Counters {
                 boots,
                 ..Counters::default()
@@ -236,6 +239,7 @@ impl Ctx {
     /// connected.
     pub(crate) fn want(&mut self, peer: &Contact, overlay: OverlayId, interest: Interest) {
         let new = self
+            .links
             .interests
             .entry(peer.id)
             .or_default()
@@ -248,17 +252,17 @@ impl Ctx {
 
     /// Removes an interest in a peer, and releases the connection after the last one.
     pub(crate) fn unwant(&mut self, peer: NodeId, overlay: OverlayId, interest: Interest) {
-        let Some(kept) = self.interests.get_mut(&peer) else {
+        let Some(kept) = self.links.interests.get_mut(&peer) else {
             return;
         };
         if kept.remove(&(overlay, interest)) && kept.is_empty() {
-            self.interests.remove(&peer);
+            self.links.interests.remove(&peer);
             self.outputs.push_back(Output::Release(peer));
         }
     }
 
     pub(crate) const fn interests(&self) -> &BTreeMap<NodeId, BTreeSet<(OverlayId, Interest)>> {
-        &self.interests
+        &self.links.interests
     }
 
     /// Returns a new id for a command to another machine.

@@ -239,7 +239,6 @@ fn join_messages() -> Vec<Message> {
             overlay: OVERLAY,
             held: true,
             former,
-            listed: true,
         },
         Message::Join(join),
         Message::JoinVia(bare.clone()),
@@ -343,7 +342,8 @@ fn plan_messages() -> Vec<Message> {
         },
         Message::Links {
             states: Box::new(link_states()),
-            repaired: Some(1),
+            quic: Some(1),
+            tcp: None,
         },
         Message::Install { part },
         Message::Installed {

@@ -26,6 +26,7 @@
 //! | `ctx` | state that all parts share: outputs, timers, connections, applications |
 //! | `apps` | the directory of specs and roots, its replication, local attachments |
 //! | `membership` | this node's state in one overlay: programs, joins, reports, senders, helpers |
+//! | `election` | which node is the root of an overlay |
 //! | `root` | the root's roster and senders, and its choice of knob and redundancy |
 //! | [`access`] | permits of local programs, roots, senders, replicas and receivers |
 //! | [`plans`] | redundant paths for timed overlays whose tree misses too many frames |
@@ -64,6 +65,7 @@ pub mod circuits;
 mod command;
 mod config;
 mod ctx;
+mod election;
 pub mod gateways;
 #[cfg(test)]
 mod golden;

@@ -27,8 +27,8 @@ use crate::{
     ctx::Ctx,
     help::TurnedAway,
     measurements::Measurements,
-    membership::{Membership, Memberships, SenderList, census, takeover::Concessions},
-    plans::{Assignments, Plans},
+    membership::{Membership, Memberships, SenderList, census},
+    plans::{Assignments, Plans, TransportBits},
     routes::holders,
     routes::{Router, Services},
     timer::Timer,
@@ -56,7 +56,6 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 pub struct Site {
     ctx: Ctx,
     memberships: Memberships,
-    concessions: Concessions,
     assignments: Assignments,
     upload: Upload,
     services: Services,
@@ -75,7 +74,6 @@ impl Site {
     pub fn new(config: Config, me: Contact, boots: u64, seed: Seed) -> Self {
         Self {
             memberships: Memberships::new(config.overlays_max),
-            concessions: Concessions::default(),
             assignments: Assignments::default(),
             upload: Upload::default(),
             services: Services::new(config::ROUTES_MAX),
@@ -89,7 +87,7 @@ impl Site {
 
     fn on_command(&mut self, now: Time, command: Command) {
         match command {
-            Command::Hint(hint) => self.on_hint(hint),
+            Command::Hint(hint) => self.on_hint(now, hint),
             Command::Helpers(helpers) => self.ctx.set_helpers(helpers),
             Command::Path {
                 peer,
@@ -129,6 +127,12 @@ impl Site {
             Command::Subscribe { overlay, asks } => self.router().subscribe(now, overlay, asks),
             Command::Unsubscribe(overlay) => self.router().unsubscribe(overlay),
             Command::Unserved(overlay) => self.router().on_unserved(now, overlay),
+            Command::Entries { overlay, entries } => {
+                self.router().on_entries(now, overlay, &entries);
+            }
+            Command::Unanswered { overlay, root } => {
+                holders::on_report_unanswered(&mut self.router(), now, overlay, root);
+            }
             Command::ListReplicas { overlay, after } => {
                 self.router().request_page(now, overlay, after);
             }
@@ -178,7 +182,7 @@ impl Site {
                 overlay,
                 holder: true,
                 ..
-            } => holders::on_holder_heartbeat(&mut self.router(), now, from, overlay),
+            } => holders::answer_holder(&mut self.router(), from, overlay),
             Message::Ask {
                 overlay,
                 standby,
@@ -194,13 +198,10 @@ impl Site {
                     edition,
                 },
             ),
-            Message::Answer {
-                overlay,
-                held,
-                listed,
-                ..
-            } if self.services.held.is_rooted_at(overlay, from) => {
-                holders::on_root_answer(&mut self.router(), now, overlay, held.then_some(listed));
+            Message::Answer { overlay, held, .. }
+                if self.services.held.is_rooted_at(overlay, from) =>
+            {
+                holders::on_root_answer(&mut self.router(), from, overlay, held);
             }
             Message::Answer {
                 overlay,
@@ -281,9 +282,9 @@ impl Site {
                 mates,
                 ..
             } => self.plans().on_enlisted(from, overlay, place, mates),
-            Message::Links { states, repaired } => {
+            Message::Links { states, quic, tcp } => {
                 self.plans()
-                    .on_links(now, from, &states, repaired.unwrap_or(0));
+                    .on_links(now, from, &states, TransportBits { quic, tcp });
             }
             Message::Install { part } => self.plans().on_install(now, from, part),
             Message::Installed { flow, epoch } => self.plans().on_installed(from, flow, epoch),
@@ -307,14 +308,14 @@ impl Site {
         sync::send_digest(ctx, peer);
         self.measurements.mark_alive(peer);
         for membership in self.memberships.iter_mut() {
-            if membership.takeover.on_alive(peer) {
+            if membership.root_watch.on_alive(peer) {
                 census::distribute(membership, ctx);
             }
             if membership.joining_at().is_some_and(|root| root.id == peer) {
                 membership.send_join(ctx, peer);
             }
         }
-        for overlay in self.memberships.select(|it| it.takeover.is_against(peer)) {
+        for overlay in ctx.elections.claims_against(peer) {
             ctx.send(peer, Message::claim(overlay));
         }
         if self.cell.agent() == Some(peer) {

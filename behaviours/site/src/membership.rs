@@ -21,17 +21,18 @@ use self::{
     helper_state::{HelperLease, HelperSearch},
     programs::LocalPrograms,
     report_queue::ReportQueue,
+    root_watch::RootWatch,
     sealing::FrameKeyring,
     senders::Senders,
-    takeover::Takeover,
 };
 pub(crate) use self::{programs::Stage, senders::SenderList, table::Memberships};
 use crate::{
     ctx::Ctx,
+    election::{RootCandidate, Stake},
     plans::SinkDelivery,
     root::RootState,
     uplink::UplinkShare,
-    wire::{Role, Uplink},
+    wire::{Role, RootAnnouncement, Uplink},
 };
 
 pub(crate) mod census;
@@ -43,10 +44,10 @@ mod join;
 mod programs;
 mod report;
 mod report_queue;
+mod root_watch;
 pub(crate) mod sealing;
 pub(crate) mod senders;
 mod table;
-pub(crate) mod takeover;
 
 /// This node's state in one overlay.
 #[derive(Debug)]
@@ -55,7 +56,7 @@ pub(crate) struct Membership {
     pub(crate) app: AppRef,
     pub(crate) phase: Phase,
     pub(crate) programs: LocalPrograms,
-    pub(crate) takeover: Takeover,
+    pub(crate) root_watch: RootWatch,
     /// Used only while this node is the root.
     pub(crate) root: RootState,
     pub(crate) delivery: SinkDelivery,
@@ -131,7 +132,7 @@ impl Membership {
             app,
             phase: Phase::Waiting,
             programs: LocalPrograms::default(),
-            takeover: Takeover::default(),
+            root_watch: RootWatch::default(),
             root: RootState::new(members_max),
             delivery: SinkDelivery::default(),
             share: UplinkShare::default(),
@@ -207,6 +208,32 @@ impl Membership {
     /// Returns whether a local program is attached as a source.
     pub(crate) fn has_source(&self) -> bool {
         !self.programs.senders.is_empty()
+    }
+
+    /// Returns whether a standby source waits for another node's source to end.
+    pub(crate) fn has_waiting_standby(&self) -> bool {
+        !self.programs.standbys.is_empty() && !self.has_source() && self.programs.claimant.is_none()
+    }
+
+    /// Returns this node's facts for the election of the root.
+    pub(crate) fn candidate(&self, ctx: &Ctx) -> RootCandidate {
+        let stake = if self.programs.is_tentative() {
+            Stake::Tentative
+        } else if self.has_source() {
+            Stake::Source
+        } else if self.has_waiting_standby() {
+            Stake::Standby
+        } else {
+            Stake::Idle
+        };
+        let announced = ctx.directory.root(self.overlay);
+
+        RootCandidate {
+            stake,
+            is_root: self.is_rooted(),
+            is_group: ctx.directory.has_many_senders(self.overlay),
+            rival_boots: announced.map_or(0, RootAnnouncement::boots),
+        }
     }
 
     /// Returns the role that this node reports to the root.

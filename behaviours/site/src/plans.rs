@@ -48,9 +48,11 @@ pub(crate) use self::{
     handle::Plans,
     nodes::RELAY_NODES_MAX,
     planner::Planner,
+    repairs::TransportBits,
 };
 pub use self::{
     job::{Forecast, Job, Planned},
+    repairs::LinkTransport,
     target::PlanTarget,
     view::PlanView,
 };

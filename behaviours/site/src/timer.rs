@@ -1,4 +1,4 @@
-//! Timers of the site manager, with jitter and backoff.
+//! Timers of the site manager, and their jitter.
 
 use std::time::Duration;
 
@@ -7,8 +7,6 @@ use opus_core::OverlayId;
 /// Number of [`Timer`] variants that exist once per overlay, and once per node.
 const TIMERS_PER_OVERLAY: usize = 13;
 const TIMERS_PER_NODE: usize = 8;
-/// Maximum number of doublings in a backoff. Any configured maximum is reached earlier.
-const DOUBLINGS_MAX: u32 = 16;
 
 /// A timer of the site manager. The order of the variants breaks ties between equal deadlines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -114,9 +112,4 @@ impl Timer {
 /// Varies `interval` by up to 20 %, so that nodes do not synchronise. `unit` is uniform in 0 to 1.
 pub(crate) fn jitter(interval: Duration, unit: f64) -> Duration {
     interval.mul_f64(0.8 + 0.4 * unit)
-}
-
-/// Returns `min` doubled `tries` times, but at most `max`.
-pub(crate) fn backoff(min: Duration, max: Duration, tries: u32) -> Duration {
-    min.saturating_mul(1 << tries.min(DOUBLINGS_MAX)).min(max)
 }

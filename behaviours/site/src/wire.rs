@@ -97,7 +97,7 @@ pub enum Message {
         /// From a member: the edition of its census. The root sends the current one if it differs.
         #[serde(rename = "e", default, skip_serializing_if = "Option::is_none")]
         edition: Option<Edition>,
-        /// Whether the holder of a site asks, which renews all its registrations.
+        /// Whether the holder of a site asks, which needs no tree.
         #[serde(rename = "h", default, skip_serializing_if = "std::ops::Not::not")]
         holder: bool,
     },
@@ -110,9 +110,6 @@ pub enum Message {
         /// Present if the sender keeps frames of its ended source, and will join the next root.
         #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
         former: Option<FormerSource>,
-        /// To a holder: whether its replica is registered.
-        #[serde(rename = "l", default, skip_serializing_if = "std::ops::Not::not")]
-        listed: bool,
     },
     /// To the root: requests admission to the overlay.
     Join(JoinRequest),
@@ -205,9 +202,12 @@ pub enum Message {
     Links {
         /// All links that the sender monitors.
         states: Box<LinkStates>,
-        /// Bit `i` is set if the transport of link `i` has measured its loss, and repairs it.
+        /// Bit `i` is set if QUIC has measured link `i`.
         #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
-        repaired: Option<u64>,
+        quic: Option<u64>,
+        /// The same for TCP.
+        #[serde(rename = "c", default, skip_serializing_if = "Option::is_none")]
+        tcp: Option<u64>,
     },
     /// From a source: the receiver's part of a flow's plan.
     Install {

@@ -132,6 +132,12 @@ impl Node {
         result
     }
 
+    /// The surroundings. A change takes effect with the next poll of the wiring.
+    pub fn surroundings_mut(&mut self) -> &mut Surroundings {
+        let state = self.wiring.as_mut().expect("the node has all machines");
+        &mut state.surroundings
+    }
+
     /// The wiring.
     pub fn wiring(&self) -> &Wiring {
         let state = self.wiring.as_ref().expect("the node has all machines");

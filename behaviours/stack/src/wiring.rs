@@ -119,6 +119,7 @@ pub fn from_site(event: opus_site::Event) -> SiteOutput {
         | Event::Members { .. }
         | Event::Replicas { .. }
         | Event::ReplicaPage { .. }
+        | Event::Entry { .. }
         | Event::Contact(_)
         | Event::Log { .. } => return SiteOutput::Local(event),
     })

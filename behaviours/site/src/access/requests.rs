@@ -1,17 +1,14 @@
 //! Open requests for missing evidence, and their repetition.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
-use opus_core::{Contact, NodeId, OverlayId, Time};
-
-use crate::timer::backoff;
+use opus_core::{Backoff, Contact, NodeId, OverlayId, Time};
 
 /// Maximum number of open requests. Overflow: the oldest request of the application with the most
 /// is dropped, so forged announcements for one application do not block the others.
 const REQUESTS_MAX: usize = 256;
-/// Delay before the first repetition. It doubles with each one.
-const RETRY_MIN: Duration = Duration::from_millis(500);
-const RETRY_MAX: Duration = Duration::from_secs(16);
+/// Delay before a repetition.
+const RETRY: Backoff = Backoff::from_millis(500, 16_000);
 /// Attempts before a request is given up, after about 30 s.
 const ATTEMPTS_MAX: u32 = 6;
 
@@ -72,7 +69,7 @@ impl Requests {
             }
             let number = request.attempts;
             request.attempts += 1;
-            request.due = now + backoff(RETRY_MIN, RETRY_MAX, number);
+            request.due = now + RETRY.nth(number);
             if number < ATTEMPTS_MAX {
                 let node = request.node.clone();
                 attempts.push(Attempt {

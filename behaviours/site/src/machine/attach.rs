@@ -4,7 +4,7 @@ use opus_apps::{AppKind, AppRef, Spec};
 use opus_core::{NodeId, OverlayId, Time};
 use opus_relay::SinkStart;
 
-use super::{Site, holding, senders, watch};
+use super::{Site, claims, holding, senders, watch};
 use crate::{
     apps::{
         Attachment,
@@ -417,8 +417,9 @@ impl Site {
             membership.stop_joining(&mut self.ctx);
             self.leave_tree(now, overlay);
             let (membership, ctx) = self.membership(overlay);
-            membership.takeover.end_claim(ctx, overlay);
-            membership.takeover.stop_watching(ctx, overlay);
+            claims::end(ctx, overlay);
+            ctx.elections.leave(overlay);
+            membership.root_watch.stop_watching(ctx, overlay);
             for timer in Timer::of_overlay(overlay) {
                 ctx.timers.clear(timer);
             }

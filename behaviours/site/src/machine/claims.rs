@@ -1,12 +1,14 @@
-//! The root's replies to claims, standby sources and heartbeats, which all arrive as an `Ask`.
+//! The messages of claims, and the root's replies to claims, standby sources and heartbeats, which
+//! all arrive as an `Ask`.
 
 use std::time::Duration;
 
 use opus_apps::PermitRole;
-use opus_core::{NodeId, Time};
+use opus_core::{Contact, NodeId, OverlayId, Time};
 
 use crate::{
-    ctx::Ctx,
+    config,
+    ctx::{Ctx, Interest},
     membership::{Membership, census},
     timer::Timer,
     wire::{Edition, FormerSource, Message},
@@ -21,6 +23,33 @@ pub(super) struct Inquiry {
     pub(super) from: NodeId,
     pub(super) standby: bool,
     pub(super) edition: Option<Edition>,
+}
+
+/// Starts a claim against `root`, unless one is pending.
+pub(super) fn start(ctx: &mut Ctx, now: Time, overlay: OverlayId, root: &Contact) {
+    if !ctx.elections.of(overlay).start_claim(root.id) {
+        return;
+    }
+
+    ctx.want(root, overlay, Interest::Claim);
+    ctx.timers
+        .set(Timer::Claim(overlay), now + config::CLAIM_TIMEOUT);
+    if ctx.is_connected(root.id) {
+        ctx.send(root.id, Message::claim(overlay));
+    }
+}
+
+/// Abandons the pending claim, if there is one.
+pub(super) fn end(ctx: &mut Ctx, overlay: OverlayId) {
+    if let Some(root) = ctx.elections.of(overlay).abandon_claim() {
+        release(ctx, overlay, root);
+    }
+}
+
+/// Frees the timer and the connection of a claim that has ended.
+pub(super) fn release(ctx: &mut Ctx, overlay: OverlayId, root: NodeId) {
+    ctx.timers.clear(Timer::Claim(overlay));
+    ctx.unwant(root, overlay, Interest::Claim);
 }
 
 /// At the root: answers whether this node keeps its role, now or after the handover delay.
@@ -61,7 +90,6 @@ pub(super) fn answer(membership: &mut Membership, ctx: &mut Ctx, now: Time, inqu
             overlay,
             held,
             former,
-            listed: false,
         },
     );
 }
@@ -106,7 +134,6 @@ pub(super) fn on_handover_timer(membership: &mut Membership, ctx: &mut Ctx, now:
                     overlay,
                     held: false,
                     former: None,
-                    listed: false,
                 },
             );
         }

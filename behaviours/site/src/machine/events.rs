@@ -102,7 +102,7 @@ impl Site {
     fn on_peer_dead(&mut self, now: Time, peer: NodeId) {
         self.measurements.mark_dead(peer);
         holders::suspect_root(&mut self.router(), now, peer);
-        for overlay in self.memberships.select(|it| it.takeover.is_against(peer)) {
+        for overlay in self.ctx.elections.claims_against(peer) {
             self.ctx
                 .timers
                 .set_earliest(Timer::Claim(overlay), now + watch::LAST_CHANCE);
@@ -159,9 +159,6 @@ impl Site {
             }
             opus_overlay::Event::ChildMoved { overlay, child } => {
                 self.if_member(overlay, |it, ctx| it.on_child_moved(ctx, child));
-            }
-            opus_overlay::Event::ChildStarved { child, .. } => {
-                self.upload.on_child_starved(&mut self.ctx, now, child);
             }
             opus_overlay::Event::Starved {
                 overlay,

@@ -21,7 +21,6 @@ pub(super) fn on_inquiry(site: &mut Site, now: Time, overlay: OverlayId, inquiry
                 overlay,
                 held: false,
                 former: None,
-                listed: false,
             },
         ),
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use opus_core::{NodeId, OverlayId, Time};
 use opus_overlay::Rate;
 
-use super::{Site, holding, proxy, senders};
+use super::{Site, claims, holding, proxy, senders};
 use crate::{
     command::{Ending, Event},
     membership::{Phase, census},
@@ -134,10 +134,10 @@ fn on_root_welcome(site: &mut Site, now: Time, from: NodeId, welcome: Welcome) {
         return;
     }
     let ctx = &mut site.ctx;
-    membership.takeover.lost = None;
+    membership.root_watch.lost = None;
     if ctx.directory.has_many_senders(overlay) {
         // The welcome proves that the root is alive.
-        membership.takeover.end_claim(ctx, overlay);
+        claims::end(ctx, overlay);
     }
     membership.stop_joining(ctx);
     membership.phase = Phase::Member {

@@ -9,6 +9,7 @@ use super::Site;
 use crate::{
     apps::{KnownApp, LocalDirectory},
     command::Refusal,
+    election::Election,
     membership::{Membership, Phase, census},
     plans::PlanView,
     policy::{Carry, Participation, Restraint},
@@ -178,7 +179,9 @@ impl Site {
         let retired = self.spec(overlay).is_some_and(|spec| spec.retired);
         match self.memberships.get(overlay) {
             _ if retired => AppState::Retired,
-            Some(membership) if !membership.is_helper() => membership_state(membership),
+            Some(membership) if !membership.is_helper() => {
+                membership_state(membership, self.ctx.elections.get(overlay))
+            }
             Some(_) | None => self
                 .services
                 .held
@@ -396,11 +399,11 @@ impl Site {
     }
 }
 
-fn membership_state(membership: &Membership) -> AppState {
+fn membership_state(membership: &Membership, election: Election) -> AppState {
     match &membership.phase {
         Phase::Rooted { draining: true, .. } => AppState::Draining,
         Phase::Rooted { .. } => AppState::Rooted,
-        _ if membership.takeover.claim().is_some() => AppState::Claiming,
+        _ if election.claim().is_some() => AppState::Claiming,
         Phase::Member { .. } if membership.is_attached() => AppState::Joined,
         Phase::Member { .. } => AppState::Searching,
         Phase::Joining { .. } => AppState::Joining,

@@ -1,12 +1,7 @@
 //! Following, becoming and replacing the root of an overlay.
 //!
-//! A source makes its own node the root, and publishes a [`RootAnnouncement`]. The announcement
-//! with the highest rank wins. Before a source overrides another root, it starts a *claim*, which
-//! asks that node whether its source is alive. A positive reply refuses the new source as busy. A
-//! negative reply, a failed dial or a timeout lets it take over with a higher epoch. A root that
-//! learns of a higher announcement also starts a claim before it yields, so a dead node's
-//! announcement never displaces a live source. A rival that cannot be dialled shows that it is
-//! alive by outbidding this node a second time, which counts as a positive reply.
+//! A source makes its own node the root, and publishes a [`RootAnnouncement`]. The
+//! [election](crate::election) decides between rivals, and this file carries out its verdicts.
 //!
 //! In an application with many senders, the first source's node is the root, and further
 //! sources join as members. The root stays after its own source has left, for as long as it has
@@ -17,12 +12,13 @@
 use opus_apps::Spec;
 use opus_core::{Contact, Hint, NodeId, OverlayId, Time};
 
-use super::{SWEEP_INTERVAL, Site, senders, watch};
+use super::{SWEEP_INTERVAL, Site, claims, senders, watch};
 use crate::{
     apps::sync,
     command::{Ending, Event, Refusal},
     config,
     ctx::Ctx,
+    election::Verdict,
     membership::{Phase, Stage, census},
     root::{Handover, Roster},
     routes::holders,
@@ -49,52 +45,26 @@ impl Site {
         let Some(membership) = self.memberships.get_mut(overlay) else {
             return;
         };
-        if root.is_behind_router()
-            && !announcement.gone
-            && announcement.revision == 0
-            && membership.has_source()
-            && ctx.directory.has_many_senders(overlay)
-        {
-            membership.takeover.record_new_root(now);
+        let (candidate, me) = (membership.candidate(ctx), ctx.me.id);
+        let verdict = ctx
+            .elections
+            .of(overlay)
+            .on_announcement(now, me, candidate, announcement);
+        if candidate.is_root {
+            return self.carry_out(now, overlay, verdict);
         }
 
-        let (is_rooted, takeover) = (membership.is_rooted(), &mut membership.takeover);
-        takeover.on_announcement(announcement);
-
-        if !is_rooted {
-            if let Some(claim) = takeover.claim()
-                && !announcement.gone
-                && root.id != claim.against
-            {
-                takeover.end_claim(ctx, overlay);
-                self.start_claim(now, overlay, root);
-            }
-            self.follow_root(now, overlay);
-            watch::review_standbys(self, now, overlay);
-            return;
-        }
-        let is_alive =
-            takeover.has_overridden(now, root.id) && ctx.directory.has_many_senders(overlay);
-        if root.id == ctx.me.id || (announcement.gone && membership.has_source()) {
-            membership.announce_root(ctx);
-            census::update(membership, ctx, now);
-        } else if membership.programs.is_tentative() {
-            watch::resume_waiting(self, overlay);
-            self.step_down(now, overlay);
-        } else if !membership.has_source() {
-            self.step_down(now, overlay);
-        } else if is_alive {
-            self.yield_root(now, overlay);
-        } else {
-            // Two nodes have a source. The lower-ranked one checks that the other is alive.
+        if verdict == Verdict::Claim {
+            claims::end(ctx, overlay);
             self.start_claim(now, overlay, root);
         }
+        self.follow_root(now, overlay);
+        watch::review_standbys(self, now, overlay);
     }
 
     /// Asks `root` whether it keeps its role. The timeout is short if it is known to be dead.
     pub(super) fn start_claim(&mut self, now: Time, overlay: OverlayId, root: &Contact) {
-        let (membership, ctx) = self.membership(overlay);
-        membership.takeover.start_claim(ctx, now, overlay, root);
+        claims::start(&mut self.ctx, now, overlay, root);
         if self.measurements.is_dead(root.id) {
             self.ctx
                 .timers
@@ -176,7 +146,7 @@ impl Site {
         let (membership, ctx) = self.membership(overlay);
         let root_may_be_dead = membership.request_admission(ctx, now);
         if root_may_be_dead {
-            membership.takeover.lost = membership.joining_at().map(|root| root.id);
+            membership.root_watch.lost = membership.joining_at().map(|root| root.id);
             ctx.emit(Event::Members { overlay });
             self.replace_root(now, overlay);
         }
@@ -246,12 +216,12 @@ impl Site {
         if let Some(att) = membership.programs.claimant.take() {
             membership.programs.add_sender(ctx, att, Stage::Pending);
         }
-        membership.takeover.end_claim(ctx, overlay);
-        membership.takeover.stop_watching(ctx, overlay);
-        membership.takeover.lost = None;
+        claims::end(ctx, overlay);
+        membership.root_watch.stop_watching(ctx, overlay);
+        membership.root_watch.lost = None;
         let previous = ctx.directory.root(overlay).map(|it| it.root.id);
         let former = membership
-            .takeover
+            .root_watch
             .former
             .take()
             .filter(|it| Some(it.source) == previous);
@@ -277,13 +247,12 @@ impl Site {
     }
 
     /// Updates this node's address, and announces it for the overlays rooted here.
-    pub(super) fn on_hint(&mut self, hint: Hint) {
+    pub(super) fn on_hint(&mut self, now: Time, hint: Hint) {
         let ctx = &mut self.ctx;
         if ctx.me.hint == hint {
             return;
         }
         ctx.me.hint = hint.clone();
-        self.services.held.on_new_address();
         ctx.overlay(opus_overlay::Command::Hint(hint));
         for membership in self.memberships.iter_mut() {
             if membership.is_rooted() {
@@ -295,6 +264,9 @@ impl Site {
                 // The census carries the addresses of senders.
                 membership.repeat_join(ctx, root);
             }
+        }
+        for overlay in self.services.held.overlays() {
+            self.router().register(now, overlay);
         }
     }
 
@@ -336,15 +308,6 @@ impl Site {
         self.leave_if_unneeded(now, overlay);
     }
 
-    /// With many senders: turns the lower-ranked of two roots into a sending member. It keeps its
-    /// edges until the other root admits it.
-    fn yield_root(&mut self, now: Time, overlay: OverlayId) {
-        let (membership, ctx) = self.membership(overlay);
-        ctx.timers.clear(Timer::Drain(overlay));
-        membership.phase = Phase::Waiting;
-        self.follow_root(now, overlay);
-    }
-
     pub(super) fn on_loss_notice(
         &mut self,
         now: Time,
@@ -369,8 +332,8 @@ impl Site {
         };
         let current = membership.current_root(self.ctx.me.id).map(|(id, _)| id);
         let root = root.or_else(|| membership.tree_root()).or(current);
-        if root == current && !membership.is_rooted() && membership.takeover.record_loss(now) {
-            membership.takeover.lost = root;
+        if root == current && !membership.is_rooted() && membership.root_watch.record_loss(now) {
+            membership.root_watch.lost = root;
             self.ctx.emit(Event::Members { overlay });
             if let Some(root) = root {
                 for &child in &membership.edges().children {
@@ -384,7 +347,7 @@ impl Site {
     /// Tries to replace a lost root, if this node is one of many senders.
     pub(super) fn replace_root(&mut self, now: Time, overlay: OverlayId) {
         let membership = self.memberships.existing(overlay);
-        if !membership.has_source() || membership.takeover.claim().is_some() {
+        if !membership.has_source() || self.ctx.elections.get(overlay).claim().is_some() {
             return;
         }
         match self.other_root(overlay).map(|it| it.root.clone()) {
@@ -405,20 +368,27 @@ impl Site {
         let Some(membership) = self.memberships.get_mut(overlay) else {
             return;
         };
-        let takeover = &mut membership.takeover;
-        if takeover.is_against(from) || takeover.is_watching(from) {
-            takeover.former = former.filter(|it| it.source == from);
+        let (ctx, watch) = (&mut self.ctx, &mut membership.root_watch);
+        if ctx.elections.get(overlay).claim() == Some(from) || watch.is_watching(from) {
+            watch.former = former.filter(|it| it.source == from);
         }
-        membership.takeover.forget_override(from);
-        self.concessions.forget(from);
-        if membership.takeover.on_alive(from) {
-            census::distribute(membership, &mut self.ctx);
+        if watch.on_alive(from) {
+            census::distribute(membership, ctx);
         }
-        if membership.takeover.is_against(from) {
-            self.measurements.cancel_check(from);
-            self.settle_claim(now, overlay, held);
-        } else {
-            watch::on_answer(self, now, from, overlay, held);
+
+        let candidate = membership.candidate(ctx);
+        ctx.elections.on_reached(from);
+        match ctx
+            .elections
+            .of(overlay)
+            .on_answer(now, candidate, from, held)
+        {
+            Some(verdict) => {
+                claims::release(ctx, overlay, from);
+                self.measurements.cancel_check(from);
+                self.carry_out(now, overlay, verdict);
+            }
+            None => watch::on_answer(self, now, from, overlay, held),
         }
     }
 
@@ -428,86 +398,83 @@ impl Site {
         if self
             .memberships
             .iter()
-            .any(|it| it.takeover.is_watching(peer))
+            .any(|it| it.root_watch.is_watching(peer))
         {
             self.measurements.mark_dead(peer);
         }
-        for overlay in self.memberships.select(|it| it.takeover.is_against(peer)) {
+        for overlay in self.ctx.elections.claims_against(peer) {
             self.on_claim_unanswered(now, overlay);
         }
     }
 
-    /// Wins the pending claim, unless the other root is known to be alive and only unreachable.
     pub(super) fn on_claim_unanswered(&mut self, now: Time, overlay: OverlayId) {
-        let Some(membership) = self.memberships.get_mut(overlay) else {
+        let (ctx, membership) = (&mut self.ctx, self.memberships.get_mut(overlay));
+        let before = ctx.elections.get(overlay);
+        let (Some(membership), Some(rival)) = (membership, before.claim()) else {
             return;
         };
-        let Some(rival) = membership.takeover.claim().map(|claim| claim.against) else {
-            return;
-        };
-        let has_one_source = !self.ctx.directory.has_many_senders(overlay);
-        let held = if membership.takeover.has_new_root(now) {
-            if membership.joining_at().is_some() {
-                // The next claim follows a join, whose backoff could far outlast the grace period.
-                self.ctx
-                    .timers
-                    .set_earliest(Timer::Join(overlay), now + config::CLAIM_TIMEOUT);
-            }
-            true
-        } else if !membership.is_rooted() {
-            membership.takeover.lost = Some(rival);
-            has_one_source && self.concessions.blocks_source(now, overlay, rival)
-        } else if has_one_source && membership.takeover.is_contesting(now, rival) {
-            self.concessions.record(now, overlay, rival);
-            true
-        } else {
-            membership
-                .takeover
-                .record_override(&self.ctx, now, overlay, rival);
-            false
-        };
-        self.settle_claim(now, overlay, held);
+
+        if !before.has_new_root(now) && !membership.is_rooted() {
+            membership.root_watch.lost = Some(rival);
+        } else if before.has_new_root(now) && membership.joining_at().is_some() {
+            // The next claim follows a join, whose backoff could far outlast the grace period.
+            ctx.timers
+                .set_earliest(Timer::Join(overlay), now + config::CLAIM_TIMEOUT);
+        }
+
+        let candidate = membership.candidate(ctx);
+        if let Some(verdict) = ctx
+            .elections
+            .of(overlay)
+            .on_claim_unanswered(now, candidate)
+        {
+            claims::release(ctx, overlay, rival);
+            self.carry_out(now, overlay, verdict);
+        }
     }
 
-    /// Concludes the pending claim. `held` is whether the other root confirmed that it stays.
-    fn settle_claim(&mut self, now: Time, overlay: OverlayId, held: bool) {
-        let ctx = &mut self.ctx;
-        let Some(membership) = self.memberships.get_mut(overlay) else {
-            return;
-        };
-        let Some(claim) = membership.takeover.end_claim(ctx, overlay) else {
-            return;
-        };
-        match (membership.is_rooted(), held, membership.programs.claimant) {
-            (true, true, _) if ctx.directory.has_many_senders(overlay) => {
-                self.yield_root(now, overlay);
+    fn carry_out(&mut self, now: Time, overlay: OverlayId, verdict: Verdict) {
+        let (membership, ctx) = self.membership(overlay);
+        match verdict {
+            Verdict::Defer => match membership.programs.claimant {
+                Some(att) => {
+                    let reason = Refusal::Busy(membership.app.to_string());
+                    self.refuse_attachment(now, att, reason);
+                }
+                None => self.follow_root(now, overlay),
+            },
+            Verdict::Claim => {
+                if let Some(root) = ctx.directory.root(overlay).map(|it| it.root.clone()) {
+                    self.start_claim(now, overlay, &root);
+                }
             }
-            (true, true, _) => {
-                let sources = membership.programs.select(|_| true);
+            Verdict::TakeOver => self.become_root(now, overlay),
+            Verdict::Reassert => {
+                membership.announce_root(ctx);
+                census::update(membership, ctx, now);
+            }
+            Verdict::Yield => {
+                // The edges stay until the other root admits this node.
+                ctx.timers.clear(Timer::Drain(overlay));
+                membership.phase = Phase::Waiting;
+                self.follow_root(now, overlay);
+            }
+            Verdict::StepDown => {
+                if membership.programs.is_tentative() {
+                    watch::resume_waiting(self, overlay);
+                }
+                self.step_down(now, overlay);
+            }
+            Verdict::Resign => {
                 // The node gives up its role first, so that no local standby source takes over.
                 membership.phase = Phase::Waiting;
-                for att in sources {
+                for att in membership.programs.select(|_| true) {
                     let why = Ending::Other("another node has a source with a higher epoch");
                     self.end_attachment(now, att, why);
                 }
                 if self.memberships.get(overlay).is_some() {
                     self.step_down(now, overlay);
                 }
-            }
-            (true, false, _) => {
-                membership.announce_root(ctx);
-                census::update(membership, ctx, now);
-            }
-            (false, true, None) => self.follow_root(now, overlay),
-            (false, true, Some(att)) => {
-                let reason = Refusal::Busy(membership.app.to_string());
-                self.refuse_attachment(now, att, reason);
-            }
-            (false, false, _) => {
-                membership
-                    .takeover
-                    .record_override(ctx, now, overlay, claim.against);
-                self.become_root(now, overlay);
             }
         }
     }

@@ -10,7 +10,7 @@ use opus_apps::{AppKind, Spec};
 use opus_core::{OverlayId, Time};
 use opus_model::Class;
 
-use super::Site;
+use super::{Site, claims};
 use crate::{
     command::{Ending, Event, Refusal},
     membership::{Phase, Stage, census},
@@ -134,7 +134,7 @@ pub(super) fn detach(site: &mut Site, now: Time, overlay: OverlayId, att: u32) {
     let programs = &mut membership.programs;
     programs.standbys.retain(|&it| it != att);
     if programs.claimant.take_if(|it| *it == att).is_some() {
-        membership.takeover.end_claim(ctx, overlay);
+        claims::end(ctx, overlay);
     }
     let Some(sender) = programs.senders.remove(&att) else {
         return;
@@ -205,7 +205,7 @@ fn start_draining(site: &mut Site, now: Time, overlay: OverlayId, has_sent: bool
     let serves_as_member = spec.is_some_and(serves_kept_frames);
     let is_complete = spec.map(Spec::class) == Some(Class::Complete);
     let (membership, ctx) = site.membership(overlay);
-    membership.takeover.end_claim(ctx, overlay);
+    claims::end(ctx, overlay);
     ctx.timers.clear(Timer::Settle(overlay));
     if let Phase::Rooted { draining, .. } = &mut membership.phase {
         *draining = true;

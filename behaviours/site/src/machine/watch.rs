@@ -20,6 +20,7 @@ use super::{Site, senders};
 use crate::{
     command::Event,
     config,
+    election::Verdict,
     membership::{Membership, Phase, Stage, census},
     timer::Timer,
     wire::Message,
@@ -46,12 +47,12 @@ pub(super) fn on_timer(site: &mut Site, now: Time, overlay: OverlayId) {
     };
     let ctx = &mut site.ctx;
     match root.filter(|_| !membership.is_rooted()) {
-        Some(root) if is_waiting(membership) || needs_heartbeat(membership) => {
+        Some(root) if membership.has_waiting_standby() || needs_heartbeat(membership) => {
             send_heartbeat(site, now, overlay, &root);
         }
-        Some(_) => membership.takeover.stop_watching(ctx, overlay),
+        Some(_) => membership.root_watch.stop_watching(ctx, overlay),
         None => {
-            membership.takeover.stop_watching(ctx, overlay);
+            membership.root_watch.stop_watching(ctx, overlay);
             if membership.is_rooted() {
                 membership.root.senders.count_interval();
                 census::update(membership, ctx, now);
@@ -69,12 +70,6 @@ pub(super) fn on_timer(site: &mut Site, now: Time, overlay: OverlayId) {
     }
 }
 
-/// Returns whether a standby source waits for another node's source to end.
-fn is_waiting(membership: &Membership) -> bool {
-    let programs = &membership.programs;
-    !programs.standbys.is_empty() && !membership.has_source() && programs.claimant.is_none()
-}
-
 /// Returns whether a member sends, or depends on the root for the sender list.
 fn needs_heartbeat(membership: &Membership) -> bool {
     let parent = membership.edges().parent;
@@ -86,20 +81,20 @@ fn needs_heartbeat(membership: &Membership) -> bool {
 fn send_heartbeat(site: &mut Site, now: Time, overlay: OverlayId, root: &Contact) {
     let is_dead = site.measurements.is_dead(root.id);
     let (membership, ctx) = site.membership(overlay);
-    let standby = is_waiting(membership);
+    let standby = membership.has_waiting_standby();
     let interval = if standby {
         STANDBY_INTERVAL
     } else {
         census::HEARTBEAT_INTERVAL
     };
     let can_wait =
-        !standby && !membership.has_source() && !membership.takeover.is_watching(root.id);
+        !standby && !membership.has_source() && !membership.root_watch.is_watching(root.id);
     if can_wait && ctx.needs_circuit(root) && !ctx.draws_circuit() {
         ctx.timers.set(Timer::Watch(overlay), now + interval);
         return;
     }
 
-    let silence = interval.saturating_mul(membership.takeover.watch(ctx, overlay, root));
+    let silence = interval.saturating_mul(membership.root_watch.watch(ctx, overlay, root));
     let is_connected = ctx.is_connected(root.id);
     if is_connected {
         let is_member = membership.admitted_by().is_some();
@@ -119,12 +114,13 @@ fn send_heartbeat(site: &mut Site, now: Time, overlay: OverlayId, root: &Contact
         (false, true) => SILENCE_MAX,
         (false, false) => config::CLAIM_TIMEOUT,
     };
-    let is_silent = silence >= silence_max && !membership.takeover.has_new_root(now);
+    let election = ctx.elections.get(overlay);
+    let is_silent = silence >= silence_max && !election.has_new_root(now);
     let delay = if is_silent { LOST_INTERVAL } else { interval };
     ctx.timers.set(Timer::Watch(overlay), now + delay);
     if is_silent {
         on_root_silent(site, now, overlay, root.id);
-    } else if !is_connected && !membership.takeover.has_overridden(now, root.id) {
+    } else if !is_connected && !election.is_disputed(now, root.id) {
         // A sender replaces the root as soon as the dial fails.
         site.replace_root(now, overlay);
     }
@@ -149,19 +145,14 @@ pub(super) fn on_disconnected(site: &mut Site, now: Time, peer: NodeId) {
     }
 }
 
-/// Replaces a root that does not answer, unless this node overrode it before. That root is alive,
-/// and only this node cannot reach it.
 fn on_root_silent(site: &mut Site, now: Time, overlay: OverlayId, root: NodeId) {
-    let has_conceded = site.concessions.blocks_standby(now, overlay, root);
     let (membership, ctx) = site.membership(overlay);
-    let may_replace = (is_waiting(membership) && !has_conceded) || membership.has_source();
-    membership.takeover.lost = Some(root);
-    if !may_replace || membership.takeover.has_overridden(now, root) {
+    membership.root_watch.lost = Some(root);
+    let candidate = membership.candidate(ctx);
+
+    if ctx.elections.of(overlay).on_silence(now, candidate, root) != Verdict::TakeOver {
         ctx.emit(Event::Members { overlay });
-        return;
-    }
-    membership.takeover.record_override(ctx, now, overlay, root);
-    if membership.has_source() {
+    } else if membership.has_source() {
         site.become_root(now, overlay);
     } else {
         take_over(site, now, overlay);
@@ -174,13 +165,14 @@ pub(super) fn on_answer(site: &mut Site, now: Time, from: NodeId, overlay: Overl
         .other_root(overlay)
         .is_some_and(|it| it.root.id == from);
     let membership = site.memberships.get(overlay);
-    let Some(membership) = membership.filter(|it| is_root && it.takeover.is_watching(from)) else {
+    let Some(membership) = membership.filter(|it| is_root && it.root_watch.is_watching(from))
+    else {
         return;
     };
     if held || membership.is_rooted() {
         return;
     }
-    if is_waiting(membership) {
+    if membership.has_waiting_standby() {
         take_over(site, now, overlay);
     } else {
         site.replace_root(now, overlay);
@@ -194,7 +186,7 @@ pub(super) fn review_standbys(site: &mut Site, now: Time, overlay: OverlayId) {
     let Some(membership) = site
         .memberships
         .get_mut(overlay)
-        .filter(|it| is_waiting(it))
+        .filter(|it| it.has_waiting_standby())
     else {
         return;
     };

@@ -161,7 +161,7 @@ pub(crate) fn on_list(
         return;
     }
     // The descendants learned of the loss from this node, and learn of its end in the same way.
-    let is_back = list.is_from(root) && membership.takeover.lost.take().is_some();
+    let is_back = list.is_from(root) && membership.root_watch.lost.take().is_some();
     if membership.senders.offer(now, root, list) || is_back {
         distribute(membership, ctx);
     }
@@ -182,7 +182,7 @@ pub(crate) fn distribute(membership: &mut Membership, ctx: &mut Ctx) {
 /// Sends the sender list to `peer`, unless this node has none or has lost the root.
 pub(crate) fn send(membership: &Membership, ctx: &mut Ctx, peer: NodeId) {
     let list = membership.senders.list();
-    if list.edition().number > 0 && membership.takeover.lost.is_none() {
+    if list.edition().number > 0 && membership.root_watch.lost.is_none() {
         let mut message = list.to_message(membership.overlay);
         add_permits(membership, ctx, &mut message);
         ctx.send(peer, message);
@@ -218,7 +218,9 @@ pub(crate) fn inherit(membership: &mut Membership, ctx: &Ctx, now: Time) -> Opti
     let mut rows = membership.senders.rows();
     // A former root that is alive rejoins like the other senders.
     let withdrawn = ctx.directory.root(membership.overlay).filter(|it| it.gone);
-    let gone = withdrawn.map(|it| it.root.id).or(membership.takeover.lost);
+    let gone = withdrawn
+        .map(|it| it.root.id)
+        .or(membership.root_watch.lost);
     for row in rows.iter_mut().filter(|it| Some(it.node.id) == gone) {
         row.state = MemberState::Gone;
     }
@@ -231,7 +233,7 @@ pub(crate) fn member_list(membership: &Membership, ctx: &Ctx) -> MemberList {
     let (me, senders) = (ctx.me.id, &membership.senders);
     let root = membership.current_root(me);
     let lost = membership
-        .takeover
+        .root_watch
         .lost
         .filter(|&lost| root.is_some_and(|it| it.0 == lost));
     let synced = root.is_none_or(|root| senders.list().is_from(root));

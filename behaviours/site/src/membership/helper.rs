@@ -8,14 +8,14 @@
 
 use std::time::Duration;
 
-use opus_core::{Contact, NodeId, OverlayId, Time};
+use opus_core::{Backoff, Contact, NodeId, OverlayId, Time};
 
 use super::{Membership, Phase};
 use crate::{
     command::Event,
     ctx::Ctx,
     help::{self, HelpRequest, MEMBERS_MAX},
-    timer::{Timer, backoff},
+    timer::Timer,
 };
 
 /// Time without a parent before a member requests a helper. By then its parent search has tried the
@@ -76,11 +76,8 @@ impl Membership {
         if !self.lacks_parent() {
             return;
         }
-        let delay = backoff(
-            REQUEST_DELAY,
-            REQUEST_DELAY_MAX,
-            self.helper_search.requests(),
-        );
+        let delay =
+            Backoff::new(REQUEST_DELAY, REQUEST_DELAY_MAX).nth(self.helper_search.requests());
         self.request_helper(ctx);
         ctx.timers.set(Timer::Help(self.overlay), now + delay);
     }

@@ -13,7 +13,7 @@ use crate::{
     config,
     ctx::{Ctx, Interest},
     root::{self, RosterEntry},
-    timer::{Timer, backoff, jitter},
+    timer::{Timer, jitter},
     uplink::UplinkShare,
     wire::{
         JoinRefusal, JoinRequest, MemberState, Message, Programs, ProxiedWelcome, Role, SAMPLE_MAX,
@@ -41,14 +41,15 @@ impl Membership {
         {
             root.clone_from(&known.root);
         }
-        let wait = backoff(config::JOIN_RETRY_MIN, config::JOIN_RETRY_MAX, *tries);
+        let wait = config::JOIN_RETRY.nth(*tries);
         match *tries {
             0 => self.registration.route = JoinRoute::Open,
             PROXY_TRIES => self.registration.route = JoinRoute::Direct,
             _ => {}
         }
         *tries = tries.saturating_add(1);
-        let is_unanswered = *tries > UNANSWERED_MAX && !self.takeover.has_overridden(now, root.id);
+        let is_unanswered =
+            *tries > UNANSWERED_MAX && !ctx.elections.get(self.overlay).is_disputed(now, root.id);
         ctx.timers
             .set(Timer::Join(self.overlay), now + jitter(wait, unit));
 
@@ -74,7 +75,7 @@ impl Membership {
 
     /// Returns whether a live root has admitted this node without a connection to it.
     pub(crate) fn has_joined_by_proxy(&self) -> bool {
-        matches!(self.registration.route, JoinRoute::Proxy(_)) && self.takeover.lost.is_none()
+        matches!(self.registration.route, JoinRoute::Proxy(_)) && self.root_watch.lost.is_none()
     }
 
     /// Asks the root itself, because the proxy has passed on no welcome.

@@ -8,6 +8,7 @@ use std::{
 use opus_core::{Bucket, Contact, NodeId, OverlayId, Time};
 use opus_probe::{TransportSample, state::LinkStates};
 
+use super::repairs::{LinkTransport, TransportBits};
 use crate::{
     ctx::{Ctx, Interest},
     timer::Timer,
@@ -47,7 +48,7 @@ struct MonitoredPeer {
     contact: Contact,
     /// Number of assignments that monitor the link.
     assignments: u32,
-    is_repaired: bool,
+    transport: Option<LinkTransport>,
     has_circuit: bool,
     unanswered_at: Option<Time>,
 }
@@ -133,7 +134,7 @@ impl Assignments {
                     .or_insert_with(|| MonitoredPeer {
                         contact: peer.clone(),
                         assignments: 0,
-                        is_repaired: false,
+                        transport: None,
                         has_circuit: false,
                         unanswered_at: None,
                     });
@@ -164,11 +165,17 @@ impl Assignments {
         &mut self,
         ctx: &mut Ctx,
         peer: NodeId,
-        sample: Option<TransportSample>,
+        sample: Option<(LinkTransport, TransportSample)>,
         has_circuit: bool,
     ) {
         if let Some(link) = self.monitored.get_mut(&peer) {
-            link.is_repaired = sample.is_some();
+            let (transport, sample) = sample.unzip();
+            // A new connection starts a new history.
+            if std::mem::replace(&mut link.transport, transport)
+                .is_some_and(|it| Some(it) != transport)
+            {
+                ctx.probe(opus_probe::Command::Transport { peer, sample: None });
+            }
             link.has_circuit = has_circuit;
             ctx.probe(opus_probe::Command::Transport { peer, sample });
         }
@@ -213,20 +220,12 @@ impl Assignments {
         self.monitored.keys().copied()
     }
 
-    /// The field `repaired` of the message that carries `states`.
-    pub(super) fn repaired(&self, states: &LinkStates) -> u64 {
-        let is_repaired = |peer| {
-            self.monitored
-                .get(&peer)
-                .is_some_and(|link| link.is_repaired)
-        };
-
-        states
-            .links
-            .0
-            .iter()
-            .rev()
-            .fold(0, |bits, link| bits << 1 | u64::from(is_repaired(link.to)))
+    /// The transports of the links in `states`.
+    pub(super) fn transports(&self, states: &LinkStates) -> TransportBits {
+        let links = states.links.0.iter();
+        links
+            .map(|link| self.monitored.get(&link.to)?.transport)
+            .collect()
     }
 
     pub(super) fn set_primary_links(&mut self, overlay: OverlayId, links: usize) {

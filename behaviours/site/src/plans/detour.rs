@@ -8,7 +8,8 @@ use opus_core::{NodeId, Time};
 use super::handle::Plans;
 use crate::{command::Event, membership::Membership};
 
-/// A silent link is dialled each second for this many seconds, and then once in this many.
+/// A silent link between other relay nodes is dialled each second for this many seconds, and then
+/// once in this many.
 const EAGER_S: u32 = 8;
 const RETRY_INTERVAL_S: u32 = 15;
 
@@ -30,16 +31,14 @@ impl Plans<'_> {
             }
         }
 
-        if seconds == 1 || (is_early && !is_detoured) || seconds.is_multiple_of(RETRY_INTERVAL_S) {
-            if self
-                .memberships
-                .iter()
-                .any(|membership| is_other_end(membership, peer))
-            {
-                self.ctx.emit(Event::Unreachable(peer));
-            } else {
-                self.assignments.redial(self.ctx, peer);
-            }
+        if self
+            .memberships
+            .iter()
+            .any(|membership| is_other_end(membership, peer))
+        {
+            self.ctx.emit(Event::Unreachable(peer));
+        } else if is_early || seconds.is_multiple_of(RETRY_INTERVAL_S) {
+            self.assignments.redial(self.ctx, peer);
         }
     }
 }

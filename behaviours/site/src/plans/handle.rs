@@ -58,13 +58,28 @@ impl<'a> Plans<'a> {
         (spec.sla.reliability > 0.0 && !is_saturated).then_some((spec.sla.reliability, deadline))
     }
 
+    /// Returns whether this node may take a part with this many primary links.
+    pub(super) fn can_feed(
+        &self,
+        overlay: OverlayId,
+        root: NodeId,
+        rate: u64,
+        links: usize,
+    ) -> bool {
+        // A sink needs no upload for its own copy, except to answer probes.
+        let only_receives = links == 0
+            && self.ctx.attachments.has_own_program(overlay)
+            && self.is_willing(overlay, root)
+            && !self.ctx.is_narrow();
+
+        only_receives || self.link_budget(overlay, root, rate) >= links.max(1)
+    }
+
     /// Returns the number of links on which this node may send the frames of a plan.
     ///
     /// `rate` is the stream's bytes per second as the root reports them, or 0.
     pub(super) fn link_budget(&self, overlay: OverlayId, root: NodeId, rate: u64) -> usize {
-        let is_new_work = !self.assignments.contains(overlay);
-        let is_restrained = is_new_work && self.ctx.policy.restraint == Restraint::NoNewWork;
-        if root != self.ctx.me.id && (is_restrained || !self.ctx.carries(overlay)) {
+        if !self.is_willing(overlay, root) {
             return 0;
         }
         let rate = rate.max(self.upload.rate(overlay));
@@ -82,7 +97,11 @@ impl<'a> Plans<'a> {
         let taken = others
             .map(|(other, it)| it.rate.max(self.upload.rate(other)) * it.primary_links as u64);
         let spare = spare.saturating_sub(taken.sum());
-        let replaced = u64::from(self.replaces_tree(overlay));
+        // A helper's only child takes the plan's copy in place of the tree's.
+        let membership = self.memberships.get(overlay);
+        let helps_one =
+            membership.is_some_and(|it| it.is_helper() && it.edges().children.len() == 1);
+        let replaced = u64::from(self.replaces_tree(overlay) || helps_one);
         let links = spare
             .checked_div(rate)
             .map(|links| links.saturating_add(replaced));
@@ -94,20 +113,25 @@ impl<'a> Plans<'a> {
     /// The plan for a single receiver replaces the tree's copy. An owner's limit has no room for
     /// the moments in which both flow.
     pub(super) fn replaces_tree(&self, overlay: OverlayId) -> bool {
-        self.has_single_receiver(overlay) && self.ctx.up_limit(true).is_none()
+        self.single_receiver(overlay).is_some() && self.ctx.up_limit(true).is_none()
     }
 
-    /// Returns whether `overlay` is rooted here, and has one other member.
-    pub(super) fn has_single_receiver(&self, overlay: OverlayId) -> bool {
-        self.memberships.get(overlay).is_some_and(|membership| {
-            let others = membership
-                .root
-                .roster
-                .iter()
-                .filter(|&(id, _)| id != self.ctx.me.id);
+    /// Returns the other member, if `overlay` is rooted here and has only one.
+    pub(super) fn single_receiver(&self, overlay: OverlayId) -> Option<NodeId> {
+        let membership = self.memberships.get(overlay).filter(|it| it.is_rooted())?;
+        let members = membership.root.roster.iter().map(|(id, _)| id);
+        let mut others = members.filter(|&id| id != self.ctx.me.id);
 
-            membership.is_rooted() && others.take(2).count() == 1
-        })
+        let first = others.next();
+        if others.next().is_none() { first } else { None }
+    }
+
+    /// Returns whether the owner's policy and limits allow work in the plans of `root`.
+    fn is_willing(&self, overlay: OverlayId, root: NodeId) -> bool {
+        let is_new_work = !self.assignments.contains(overlay);
+        let is_restrained = is_new_work && self.ctx.policy.restraint == Restraint::NoNewWork;
+
+        root == self.ctx.me.id || (!is_restrained && self.ctx.carries(overlay))
     }
 
     /// Returns whether the frames of a plan count against the upload limit.

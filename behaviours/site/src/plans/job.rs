@@ -22,7 +22,7 @@ use opus_probe::{
 use opus_relay::{FlowId, Install, PlanParams, split_plan};
 
 use super::{
-    repairs::after_repairs,
+    repairs::{LinkTransport, after_repairs},
     target::{PlanTarget, TargetSearch},
 };
 
@@ -52,8 +52,8 @@ pub struct Job {
     /// Unique number, which identifies the result.
     pub(crate) number: u64,
     pub(crate) map: LinkMap,
-    /// The links whose transport repairs losses.
-    pub(crate) repaired: BTreeSet<LinkId>,
+    /// The links that their transport has measured.
+    pub(crate) transports: BTreeMap<LinkId, LinkTransport>,
     /// The primary links that the source can feed.
     pub(crate) source_links_max: usize,
     /// Whether those links include the tree's copy.
@@ -137,9 +137,9 @@ impl Job {
         };
         // The next reports are compared with these values, which include no repairs.
         let reported = overlay.network.clone();
-        if !self.repaired.is_empty() {
-            let is_repaired = |link: usize| self.repaired.contains(&overlay.links[link]);
-            overlay.network = after_repairs(&overlay.network, &flow, is_repaired);
+        if !self.transports.is_empty() {
+            let transport = |link: usize| self.transports.get(&overlay.links[link]).copied();
+            overlay.network = after_repairs(&overlay.network, &flow, transport);
         }
 
         let old = self.paths.as_ref().and_then(|paths| paths.on(&overlay));

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use opus_core::Time;
+use opus_core::{Backoff, Time};
 
 /// Minimum duration of a sample, and minimum number of frames that were due in it.
 const SAMPLE: Duration = Duration::from_secs(3);
@@ -25,9 +25,8 @@ const WORSE_BY: f64 = 1.5;
 const REPORT_DELAY: Duration = Duration::from_secs(1);
 /// Time in which the next plan bypasses a bad link.
 const BYPASS_TIME: Duration = Duration::from_secs(5);
-/// Bounds of a pause. Each is four times as long as the previous one.
-const PAUSE_MIN: Duration = Duration::from_secs(60);
-const PAUSE_MAX: Duration = Duration::from_secs(3_600);
+/// The time for which frames return to the tree.
+const PAUSE: Backoff = Backoff::from_secs(60, 3_600).with_factor(4);
 
 /// The sinks' misses with and without a plan, and the pause that follows from them.
 #[derive(Debug, Default)]
@@ -96,7 +95,7 @@ impl Overload {
             return false;
         }
         (self.strikes, self.plan_misses) = (0, misses);
-        self.pause = (4 * self.pause).clamp(PAUSE_MIN, PAUSE_MAX);
+        self.pause = PAUSE.after(self.pause);
         self.paused_until = now + self.pause;
         true
     }

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use opus_core::{Contact, NodeId, OverlayId, Time};
+use opus_core::{Backoff, Contact, NodeId, OverlayId, Time};
 use opus_model::{Position, feedback::Feedback};
 use opus_probe::{
     map::LinkMap,
@@ -20,22 +20,22 @@ use super::{
     mesh,
     nodes::{Candidates, DueAssignments, HOMES_MAX, RELAY_NODES_MAX, RelayNodes},
     overload::Overload,
+    repairs::{LinkTransport, TransportBits},
     rollout::Rollout,
     target::{PlanTarget, TargetSearch},
     view::PlanView,
 };
 use crate::{
     ctx::{Ctx, Interest},
+    policy::NARROW_BYTES_PER_S,
     root::Roster,
     wire::MemberState,
 };
 
-/// Minimum interval between two jobs. A degraded link is reported within a second, and avoided
-/// within three.
-const JOB_INTERVAL_MIN: Duration = Duration::from_secs(2);
-/// The interval doubles up to this while nothing changes. Estimates keep improving, but a large
-/// plan takes half a second to compute.
-const JOB_INTERVAL_MAX: Duration = Duration::from_secs(16);
+/// Interval between two jobs. A degraded link is reported within a second, and avoided within
+/// three. The interval doubles while nothing changes: estimates keep improving, but a large plan
+/// takes half a second to compute.
+const JOB_INTERVAL: Backoff = Backoff::from_secs(2, 16);
 /// Delay of the first job, so that all links are reported.
 const FIRST_JOB_DELAY: Duration = Duration::from_secs(4);
 /// Interval between two evaluations of a target above the promise.
@@ -61,8 +61,8 @@ pub(crate) struct Planner {
     nodes: RelayNodes,
     rollout: Rollout,
     links: LinkMap,
-    /// The links among them whose transport repairs losses.
-    repaired: BTreeSet<LinkId>,
+    /// The links among them that their transport has measured.
+    transports: BTreeMap<LinkId, LinkTransport>,
     /// When each recent flow last sent a frame. At most 16.
     flows: BTreeMap<u8, Time>,
     /// Delivery reports of the sinks. Bounded by the roster.
@@ -95,7 +95,7 @@ impl Planner {
             nodes: RelayNodes::default(),
             rollout: Rollout::default(),
             links: LinkMap::new(SLOTS, LINKS_MAX),
-            repaired: BTreeSet::new(),
+            transports: BTreeMap::new(),
             flows: BTreeMap::new(),
             reports: BTreeMap::new(),
             worthwhile: BTreeSet::new(),
@@ -104,7 +104,7 @@ impl Planner {
             forecasts: Vec::new(),
             job: None,
             job_started: Time::ZERO,
-            job_interval: JOB_INTERVAL_MIN,
+            job_interval: JOB_INTERVAL.min,
             started,
             overload: Overload::default(),
         }
@@ -196,8 +196,8 @@ impl Planner {
             .chain(self.nodes.suggestions())
             .chain(nearby)
             .collect();
-        // Members that cannot feed a child would refuse. The tree serves them.
-        sinks.retain(|sink| !roster.is_leaf(sink.id, rate));
+        // These would refuse. The tree serves them.
+        sinks.retain(|sink| !roster.is_leaf(sink.id, rate.min(NARROW_BYTES_PER_S)));
         others.retain(|other| !roster.is_leaf(other.id, rate));
         Candidates { sinks, others }
     }
@@ -296,22 +296,20 @@ impl Planner {
         slot: u64,
         from: NodeId,
         states: &LinkStates,
-        repaired: u64,
+        transports: TransportBits,
     ) {
         if !self.nodes.contains(from) {
             return;
         }
         self.links.take(now, slot, from, states);
-        self.repaired
-            .retain(|link| link.from != from && self.nodes.contains(link.from));
-        let marked = states
-            .links
-            .0
-            .iter()
-            .enumerate()
-            .filter(|(index, _)| repaired >> index & 1 == 1);
-        self.repaired
-            .extend(marked.map(|(_, link)| LinkId { from, to: link.to }));
+        self.transports
+            .retain(|link, _| link.from != from && self.nodes.contains(link.from));
+        for (index, link) in states.links.0.iter().enumerate() {
+            if let Some(transport) = transports.get(index) {
+                self.transports
+                    .insert(LinkId { from, to: link.to }, transport);
+            }
+        }
 
         let Some(current) = self.rollout.current() else {
             return;
@@ -383,7 +381,7 @@ impl Planner {
         self.links.keep(|id| active.contains(&id));
         self.job = Some(number);
         self.job_started = now;
-        self.job_interval = (2 * self.job_interval).min(JOB_INTERVAL_MAX);
+        self.job_interval = JOB_INTERVAL.after(self.job_interval);
 
         let is_due = self
             .target_evaluated
@@ -405,7 +403,7 @@ impl Planner {
             overlay,
             number,
             map: self.links.clone(),
-            repaired: self.repaired.clone(),
+            transports: self.transports.clone(),
             source_links_max: usize::MAX,
             replaces_tree: false,
             slot,
@@ -499,7 +497,7 @@ impl Planner {
     }
 
     fn replan_soon(&mut self) {
-        self.job_interval = JOB_INTERVAL_MIN;
+        self.job_interval = JOB_INTERVAL.min;
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A node takes part in a plan only as far as its owner's policy and limits allow. It reports only
 //! as many links as it can feed, so no plan gives it more. A node that can feed none replies with a
-//! refusal.
+//! refusal, unless it is a sink.
 
 use std::time::Duration;
 
@@ -50,8 +50,8 @@ impl Plans<'_> {
         let is_signed = spec.is_signed();
         let is_external = !self.is_open_as_member(overlay);
         let rate = u64::from(enlistment.rate);
-        let links = self.link_budget(overlay, from, rate);
-        if !self.assignments.accepts(overlay, is_external) || links == 0 {
+        if !self.assignments.accepts(overlay, is_external) || !self.can_feed(overlay, from, rate, 0)
+        {
             self.refuse(now, overlay, from);
             return;
         }
@@ -78,10 +78,11 @@ impl Plans<'_> {
             PEERS_MAX
         };
         // The job keeps such a source within its budget, and can choose among all its links.
-        let links = if self.has_single_receiver(overlay) {
+        let links = if self.single_receiver(overlay).is_some() {
             links_max
         } else {
-            links
+            // A sink's first link leads to the root. No plan uses it, but it shows a dead path.
+            self.link_budget(overlay, from, rate).max(1)
         };
         let peers = &enlistment.peers[..links_max.min(links).min(enlistment.peers.len())];
         self.assignments
@@ -115,7 +116,7 @@ impl Plans<'_> {
         }
         let (overlay, primary_links) = (part.flow.overlay, part.primary.0.len());
         let rate = self.assignments.rate(overlay);
-        if self.link_budget(overlay, from, rate.unwrap_or(0)) < primary_links.max(1) {
+        if !self.can_feed(overlay, from, rate.unwrap_or(0), primary_links) {
             // Without an assignment, there is nothing to resign from.
             if rate.is_some() {
                 self.refuse(now, overlay, from);
@@ -165,17 +166,18 @@ impl Plans<'_> {
             let (peer, one_way) = (link.to, Duration::from_micros(link.delay.mean_us.into()));
             self.ctx.relay(Command::Delay { peer, one_way });
         }
-        let repaired = self.assignments.repaired(states);
+        let transports = self.assignments.transports(states);
         for root in self.assignments.roots() {
             if root == self.ctx.me.id {
-                self.on_links(now, root, states, repaired);
+                self.on_links(now, root, states, transports);
             } else if self.ctx.is_connected(root) {
                 let states = Box::new(states.clone());
                 self.ctx.send(
                     root,
                     Message::Links {
                         states,
-                        repaired: (repaired != 0).then_some(repaired),
+                        quic: transports.quic,
+                        tcp: transports.tcp,
                     },
                 );
             }
@@ -223,7 +225,7 @@ impl Plans<'_> {
             .map(|(overlay, it)| (overlay, it.root, it.rate, it.primary_links))
             .collect();
         for (overlay, root, rate, primary_links) in others {
-            if self.link_budget(overlay, root, rate) < primary_links.max(1) {
+            if !self.can_feed(overlay, root, rate, primary_links) {
                 self.refuse(now, overlay, root);
             }
         }

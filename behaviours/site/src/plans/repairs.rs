@@ -6,7 +6,7 @@ use opus_model::{Network, flow::Reach, multicast::Sinks, network::Flow};
 /// Above this loss, repairs add much delay, and the congestion window begins to shrink.
 const HEAVY_LOSS: f64 = 0.08;
 
-/// Any other link sends with CUBIC. With this loss and one-way delay, it carries 7 Mbit/s at most.
+/// TCP usually sends with CUBIC. With this loss and one-way delay, it carries 7 Mbit/s at most.
 const CUBIC_LOSS: f64 = 0.01;
 const CUBIC_DELAY_MS: f64 = 10.0;
 
@@ -20,11 +20,54 @@ const REPAIR_MARGIN_MS: f64 = 10.0;
 /// Further repairs count for nothing, because real losses come in bursts.
 const REPAIRS_MAX: f64 = 3.0;
 
+/// The transport that has measured a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LinkTransport {
+    /// A lost packet delays only its own frame.
+    Quic,
+    /// A lost packet delays all later frames, and slows the connection.
+    Tcp,
+}
+
+/// The transports of the links in a report. Bit `i` stands for link `i`, and `None` for no bit.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TransportBits {
+    pub(crate) quic: Option<u64>,
+    pub(crate) tcp: Option<u64>,
+}
+
+impl TransportBits {
+    pub(super) fn get(self, link: usize) -> Option<LinkTransport> {
+        let has = |bits: Option<u64>| bits.is_some_and(|bits| bits >> link & 1 == 1);
+
+        if has(self.quic) {
+            Some(LinkTransport::Quic)
+        } else {
+            has(self.tcp).then_some(LinkTransport::Tcp)
+        }
+    }
+}
+
+impl FromIterator<Option<LinkTransport>> for TransportBits {
+    fn from_iter<I: IntoIterator<Item = Option<LinkTransport>>>(links: I) -> Self {
+        let mut all = Self::default();
+        for (link, transport) in links.into_iter().enumerate() {
+            let bits = match transport {
+                Some(LinkTransport::Quic) => &mut all.quic,
+                Some(LinkTransport::Tcp) => &mut all.tcp,
+                None => continue,
+            };
+            *bits.get_or_insert(0) |= 1 << link;
+        }
+        all
+    }
+}
+
 /// Returns `network` with the loss that remains within the deadline of `flow`.
 pub(super) fn after_repairs(
     network: &Network,
     flow: &Sinks<'_>,
-    is_repaired: impl Fn(usize) -> bool,
+    transport: impl Fn(usize) -> Option<LinkTransport>,
 ) -> Network {
     let reach_of = |&destination| {
         Reach::new(
@@ -40,15 +83,14 @@ pub(super) fn after_repairs(
     let mut links = network.links().to_vec();
 
     for (index, link) in links.iter_mut().enumerate() {
-        if !is_repaired(index) {
-            if network.miss(index) > CUBIC_LOSS && link.delay_ms >= CUBIC_DELAY_MS {
-                link.cost = HEAVY_COST;
-            }
+        // Only Linux measures TCP.
+        let is_tcp = transport(index) != Some(LinkTransport::Quic);
+        let miss = network.miss(index);
+        if miss > HEAVY_LOSS || (is_tcp && miss > CUBIC_LOSS && link.delay_ms >= CUBIC_DELAY_MS) {
+            link.cost = HEAVY_COST;
             continue;
         }
-
-        if network.miss(index) > HEAVY_LOSS {
-            link.cost = HEAVY_COST;
+        if is_tcp {
             continue;
         }
 
@@ -99,7 +141,9 @@ mod tests {
             sinks: &[1],
             deadline_ms,
         };
-        let network = after_repairs(&Network::new(3, links, vec![]).unwrap(), &flow, |_| true);
+        let network = after_repairs(&Network::new(3, links, vec![]).unwrap(), &flow, |_| {
+            Some(LinkTransport::Quic)
+        });
 
         let planned = plan_many(
             &network,
@@ -122,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_distant_and_lossy_link_over_tcp_is_costly() {
+    fn distant_and_lossy_link_over_tcp_is_costly() {
         let is_costly = |loss, delay_ms| {
             let link = Link {
                 loss,
@@ -135,12 +179,22 @@ mod tests {
                 deadline_ms: 400.0,
             };
 
-            after_repairs(&network, &flow, |_| false).links()[0].cost > 2.0
+            after_repairs(&network, &flow, |_| Some(LinkTransport::Tcp)).links()[0].cost > 2.0
         };
 
         assert!(is_costly(0.04, 50.0));
         assert!(!is_costly(0.002, 50.0));
         assert!(!is_costly(0.04, 2.0));
+        assert!(is_costly(0.1, 2.0), "heavy loss stalls any path");
+    }
+
+    #[test]
+    fn bits_keep_the_transport_of_each_link() {
+        let kinds = [Some(LinkTransport::Tcp), None, Some(LinkTransport::Quic)];
+        let links = || kinds.into_iter().cycle().take(64);
+        let bits: TransportBits = links().collect();
+
+        assert!((0..64).map(|link| bits.get(link)).eq(links()));
     }
 
     #[test]

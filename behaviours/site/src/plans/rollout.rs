@@ -103,8 +103,11 @@ impl Rollout {
         BTreeSet::new()
     }
 
+    /// Gives the next plan more time if it waits for `peer` alone. A plan without any path waits
+    /// for nobody, and must time out to make way for another.
     pub(super) fn extend_timeout(&mut self, now: Time, peer: NodeId) {
         if let Some(next) = &mut self.next
+            && !next.unacknowledged.is_empty()
             && next.unacknowledged.iter().all(|&(id, _)| id == peer)
         {
             next.first_sent = now;
@@ -324,6 +327,29 @@ mod tests {
                 .collect()),
             standby: Few(links.rev().take(1).collect()),
             serves: true,
+        }
+    }
+
+    #[test]
+    fn only_a_plan_that_awaits_the_peer_gets_more_time() {
+        let (node, now) = (NodeId::from_index, Time::from_secs(4));
+        for (awaited, since) in [(&[1][..], now), (&[1, 2], Time::ZERO), (&[], Time::ZERO)] {
+            let next = SentPlan {
+                epoch: 1,
+                parts: BTreeMap::new(),
+                paths: PlannedPaths::default(),
+                flows: BTreeSet::from([0]),
+                unacknowledged: awaited.iter().map(|&id| (node(id), 0)).collect(),
+                first_sent: Time::ZERO,
+                last_sent: Time::ZERO,
+            };
+            let mut rollout = Rollout {
+                current: None,
+                next: Some(next),
+            };
+
+            rollout.extend_timeout(now, node(1));
+            assert_eq!(rollout.next().unwrap().first_sent, since, "{awaited:?}");
         }
     }
 

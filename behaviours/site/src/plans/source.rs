@@ -12,6 +12,7 @@ use super::{
     handle::Plans,
     job::{Job, Planned},
     planner::{Planner, frame_rate_max},
+    repairs::TransportBits,
 };
 use crate::{
     command::Event,
@@ -84,7 +85,7 @@ impl Plans<'_> {
 
     /// Runs one maintenance step of the plan of an overlay rooted here.
     pub(crate) fn on_timer(&mut self, now: Time, overlay: OverlayId) {
-        let promise = self.promise(overlay);
+        let (promise, single_receiver) = (self.promise(overlay), self.single_receiver(overlay));
         let Some(root) = self.memberships.get_mut(overlay).map(|it| &mut it.root) else {
             return;
         };
@@ -105,6 +106,10 @@ impl Plans<'_> {
         }
         if planner.is_idle() || planner.is_suspended(now) {
             return;
+        }
+        // On a bad path, requests wait for seconds behind the frames. This delays no other sink.
+        if let Some(receiver) = single_receiver {
+            planner.extend_timeouts(now, receiver);
         }
         let (nearby, rate) = (self.cell.contacts(), self.upload.rate(overlay));
         let candidates = planner.candidates(self.ctx.me.id, &root.roster, target, nearby, rate);
@@ -198,13 +203,19 @@ impl Plans<'_> {
     }
 
     /// Handles the link states of a relay node, which may be this node.
-    pub(crate) fn on_links(&mut self, now: Time, from: NodeId, states: &LinkStates, repaired: u64) {
+    pub(crate) fn on_links(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        states: &LinkStates,
+        transports: TransportBits,
+    ) {
         let Some(slot) = self.assignments.slot(now) else {
             return;
         };
         for membership in self.memberships.iter_mut() {
             if let Some(planner) = &mut membership.root.planner {
-                planner.on_links(now, slot, from, states, repaired);
+                planner.on_links(now, slot, from, states, transports);
             }
         }
     }

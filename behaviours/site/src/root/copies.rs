@@ -22,7 +22,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use opus_apps::Spec;
-use opus_core::{NodeId, OverlayId, Time};
+use opus_core::{Backoff, NodeId, OverlayId, Time};
 use opus_model::{
     Class,
     audience::{Audience, Choice},
@@ -35,9 +35,8 @@ use crate::{ctx::Ctx, plans::RELAY_NODES_MAX};
 
 /// Interval between two evaluations.
 const EVALUATION_INTERVAL: Duration = Duration::from_secs(60);
-/// Minimum and maximum time with two copies before a single copy is tried again.
-const HOLD_MIN: Duration = Duration::from_secs(600);
-const HOLD_MAX: Duration = Duration::from_secs(7_200);
+/// Time with two copies before a single copy is tried again.
+const HOLD: Backoff = Backoff::from_secs(600, 7_200);
 /// Duration of a single-copy trial. Members report the last minute's loss every half minute.
 const TRIAL: Duration = Duration::from_secs(180);
 /// Maximum number of members searched for the nearest neighbour. Larger overlays are sampled.
@@ -144,7 +143,7 @@ impl Copies {
             None if now < self.known_at => {}
             None if second.net(1.0) > 0.0 => {
                 self.second = second;
-                self.hold = (2 * self.hold).clamp(HOLD_MIN, HOLD_MAX);
+                self.hold = HOLD.after(self.hold);
                 self.twice_until = Some(now + self.hold);
             }
             None => self.hold = Duration::ZERO,
@@ -239,11 +238,11 @@ mod tests {
         }
         assert_eq!(changes, [0, 10, 13, 33, 36, 76, 79]);
         copies.twice_until = None;
-        assert!(copies.hold > HOLD_MIN);
+        assert!(copies.hold > HOLD.min);
         copies.decide(Time::from_secs(6_000), Choice::default());
         copies.decide(Time::from_secs(6_060), pays);
         assert_eq!(
-            copies.hold, HOLD_MIN,
+            copies.hold, HOLD.min,
             "a successful trial resets the backoff"
         );
     }

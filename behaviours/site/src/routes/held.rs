@@ -1,14 +1,12 @@
 //! The state of the sites that a node holds. `holders.rs` has their protocol.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use opus_core::{Bucket, NodeId, OverlayId, Time};
 
 use crate::view::AppState;
 
-/// Time for which a heartbeat renews its node's registrations.
-const HEARTBEAT_LIFETIME: Duration = Duration::from_secs(5);
-/// Announcements and registrations per second, which stay within the peers' rate limits.
+/// Announcements and requests per second, which stay within the peers' rate limits.
 const STEPS_PER_S: u32 = 64;
 
 /// The sites that this node holds or roots outside a tree.
@@ -16,10 +14,10 @@ const STEPS_PER_S: u32 = 64;
 pub(crate) struct HeldSites {
     /// Bounded by the directory.
     pub(super) sites: BTreeMap<OverlayId, HeldSite>,
-    /// The other nodes that root them.
-    pub(super) roots: BTreeMap<NodeId, RootWatch>,
-    /// At a root: the last heartbeat of each registered node.
-    pub(super) heartbeats: BTreeMap<NodeId, Time>,
+    /// The roots of these sites that owe an answer.
+    pub(super) doubts: BTreeMap<NodeId, RootDoubt>,
+    /// When the entries get this node's position again.
+    pub(super) position_at: Time,
     pub(super) steps: Bucket,
 }
 
@@ -31,39 +29,40 @@ pub(super) struct HeldSite {
     pub(super) root: Option<(NodeId, u64)>,
     pub(super) standing: Standing,
     pub(super) asked_at: Time,
-    /// Takeovers since another root last answered.
-    pub(super) takeovers: u32,
-    pub(super) next_takeover: Time,
 }
 
-/// What another root knows about this holder.
+/// Another root's answer about one site.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Standing {
     #[default]
-    Outdated,
-    Sent,
+    Unconfirmed,
     Confirmed,
     /// That node has answered that it is not the root.
-    Rootless,
+    Denied,
 }
 
-#[derive(Debug, Default)]
-pub(super) struct RootWatch {
-    pub(super) next_heartbeat: Time,
-    /// The last heartbeat that has named the site with the longest wait.
-    pub(super) rotated_at: Time,
-    /// The last registration of any site.
-    pub(super) registered_at: Time,
+#[derive(Debug)]
+pub(super) struct RootDoubt {
+    pub(super) ask_at: Time,
     /// The root counts as dead unless it answers by this time.
-    pub(super) deadline: Option<Time>,
+    pub(super) deadline: Time,
+}
+
+impl RootDoubt {
+    pub(super) const fn until(deadline: Time) -> Self {
+        Self {
+            ask_at: Time::ZERO,
+            deadline,
+        }
+    }
 }
 
 impl HeldSites {
     pub(super) fn new() -> Self {
         Self {
             sites: BTreeMap::new(),
-            roots: BTreeMap::new(),
-            heartbeats: BTreeMap::new(),
+            doubts: BTreeMap::new(),
+            position_at: Time::ZERO,
             steps: Bucket::new(STEPS_PER_S, STEPS_PER_S / 2),
         }
     }
@@ -86,31 +85,25 @@ impl HeldSites {
             _ if site.used_at.is_some() => AppState::Draining,
             _ if site.root() == Some(me) => AppState::Rooted,
             Standing::Confirmed => AppState::Joined,
-            Standing::Outdated | Standing::Sent | Standing::Rootless => AppState::Joining,
+            Standing::Unconfirmed | Standing::Denied => AppState::Joining,
         })
     }
 
-    /// Returns whether this node has replaced another root.
-    pub(super) fn has_taken_over(&self, overlay: OverlayId) -> bool {
-        self.sites
-            .get(&overlay)
-            .is_some_and(|site| site.takeovers > 0)
+    /// Demands an answer by `deadline` at the latest. Returns `None` unless `root` roots a site.
+    pub(super) fn doubt(&mut self, root: NodeId, deadline: Time) -> Option<&mut RootDoubt> {
+        self.sites.values().find(|site| site.root() == Some(root))?;
+        let doubt = self
+            .doubts
+            .entry(root)
+            .or_insert(RootDoubt::until(deadline));
+        doubt.deadline = doubt.deadline.min(deadline);
+        Some(doubt)
     }
 
-    /// Has all registrations repeated, because they contain this node's address.
-    pub(crate) fn on_new_address(&mut self) {
-        for site in self.sites.values_mut() {
-            site.standing = Standing::Outdated;
-        }
-    }
-
-    pub(super) fn has_heartbeat(&self, node: NodeId) -> bool {
-        self.heartbeats.contains_key(&node)
-    }
-
-    pub(super) fn expire_heartbeats(&mut self, now: Time) {
-        self.heartbeats
-            .retain(|_, at| now.since(*at) < HEARTBEAT_LIFETIME);
+    pub(super) fn forget_former_roots(&mut self) {
+        let sites = &self.sites;
+        self.doubts
+            .retain(|&root, _| sites.values().any(|site| site.root() == Some(root)));
     }
 }
 

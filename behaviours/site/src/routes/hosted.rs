@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use opus_core::{OverlayId, Time};
+use opus_core::{Backoff, OverlayId, Time};
 
 use super::{
     exposure::{Accepted, Exposure, NodeAddresses, unique},
@@ -25,10 +25,9 @@ use crate::command::Command;
 const LEVEL_OVERLOADED: u8 = 3;
 /// A report is valid for this many of its periods.
 const REPORT_PERIODS: u32 = 3;
-/// Interval at which an endpoint is published in Kademlia: three times per record lifetime.
-const REPUBLISH_INTERVAL: Duration = Duration::from_secs(300);
-/// The first interval is shorter, because a new node knows few Kademlia servers.
-const REPUBLISH_FIRST: Duration = Duration::from_secs(10);
+/// Interval at which an endpoint is published in Kademlia: at least three times per record
+/// lifetime. The first intervals are shorter, because a new node knows few Kademlia servers.
+const REPUBLISH_INTERVAL: Backoff = Backoff::from_secs(10, 300).with_factor(3);
 
 /// The replicas at this node.
 #[derive(Debug, Default)]
@@ -202,9 +201,9 @@ impl HostedReplicas {
             let (at, wait) = self
                 .records
                 .entry(service)
-                .or_insert((now, REPUBLISH_FIRST));
+                .or_insert((now, REPUBLISH_INTERVAL.min));
             if *at <= now {
-                (*at, *wait) = (now + *wait, (*wait * 3).min(REPUBLISH_INTERVAL));
+                (*at, *wait) = (now + *wait, REPUBLISH_INTERVAL.after(*wait));
                 due.push((service, ports.clone()));
             }
         }

@@ -1,15 +1,19 @@
 //! Registration of replicas at the root of their service.
 
-use opus_core::{NodeId, OverlayId, Time};
+use std::time::Duration;
+
+use opus_core::{NodeId, OverlayId, Time, codec};
 
 use super::{
-    held::Standing,
     holders,
     replica::{Replica, Serving},
     router::{LocalReplica, Router},
-    wire::RouteMessage,
+    wire::{HolderEntry, RouteMessage},
 };
-use crate::{ctx::Interest, timer::Timer};
+use crate::{command::Event, ctx::Interest};
+
+/// Interval at which the entries of a holder get its position. They then wait for their reports.
+const POSITION_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Router<'_> {
     /// Handles the status of the local replica, or its end.
@@ -26,6 +30,7 @@ impl Router<'_> {
                         && it.status.offers == status.offers
                 });
                 let root = known.and_then(|it| it.root);
+                let is_reported = known.is_some_and(|known| known.is_reported);
                 let has_new_load =
                     known.is_some_and(|known| known.has_new_load || known.status != status);
                 self.services.replicas.insert(
@@ -34,6 +39,7 @@ impl Router<'_> {
                         status,
                         root,
                         has_new_load,
+                        is_reported,
                     },
                 );
                 if !is_same {
@@ -69,34 +75,107 @@ impl Router<'_> {
 
     /// Sends the status of the local replica, if there is one, to the root.
     pub(crate) fn register(&mut self, now: Time, overlay: OverlayId) {
-        if !holders::defer_registration(self, now, overlay) {
+        if self.services.held.contains(overlay) {
+            self.report_entry(overlay, true);
+        }
+        self.send_registration(now, overlay);
+    }
+
+    /// Repeats the registrations. A holder's entry needs that only for its load and its position.
+    pub(super) fn refresh_registrations(&mut self, now: Time) {
+        let is_position_due = now >= self.services.held.position_at;
+        if is_position_due {
+            self.services.held.position_at = now + POSITION_INTERVAL;
+        }
+
+        let served: Vec<OverlayId> = self.services.replicas.keys().copied().collect();
+        for overlay in served {
+            let has_new_load = self.services.replicas[&overlay].has_new_load;
+            if self.services.held.contains(overlay) && (has_new_load || is_position_due) {
+                self.report_entry(overlay, has_new_load);
+            }
             self.send_registration(now, overlay);
         }
     }
 
-    /// Repeats the registrations of all sites at `root`, which drops them with a connection.
-    pub(super) fn register_again_at(&mut self, now: Time, root: NodeId) {
-        let Some(watch) = self.services.held.roots.get_mut(&root) else {
-            return;
-        };
-
-        watch.next_heartbeat = now;
-        for site in self.services.held.sites.values_mut() {
-            if site.root() == Some(root) {
-                site.standing = Standing::Outdated;
+    /// At the root of a site: makes the holders' entries its replicas, beside those of this node
+    /// and of the members of its tree.
+    pub(crate) fn on_entries(
+        &mut self,
+        now: Time,
+        overlay: OverlayId,
+        entries: &[(NodeId, Vec<u8>)],
+    ) {
+        let me = self.ctx.me.id;
+        if !self.is_root(overlay) {
+            // An announcement from before a restart still names this node.
+            if self
+                .ctx
+                .directory
+                .live_root(overlay)
+                .is_some_and(|known| known.root.id == me)
+            {
+                for &(holder, _) in entries {
+                    holders::answer_holder(self, holder, overlay);
+                }
             }
+            return;
+        }
+        if !self.ctx.directory.is_site(overlay) {
+            return;
         }
 
-        // A root that closes each connection must not be dialled without a pause.
-        if self.ctx.is_connected(root) {
-            self.ctx.timers.set_earliest(Timer::Holders, now);
+        let tree = self.memberships.rooted(overlay);
+        let registers_itself =
+            |node| node == me || tree.is_some_and(|it| it.root.roster.contains(node));
+        let stays = |node| registers_itself(node) || entries.iter().any(|entry| entry.0 == node);
+        let route = self.services.routes.get_mut(&overlay);
+        if route.is_some_and(|route| route.retain_registered(stays)) {
+            self.push_replicas(now, overlay);
+        }
+
+        for (holder, entry) in entries.iter().filter(|entry| !registers_itself(entry.0)) {
+            match codec::decode_wire(entry) {
+                Ok(HolderEntry(replica, rate)) => {
+                    self.on_registration(now, *holder, overlay, replica, rate);
+                }
+                Err(_) => self.remove_replica(now, overlay, *holder),
+            }
         }
     }
 
-    pub(super) fn send_registration(&mut self, now: Time, overlay: OverlayId) {
-        let Some(local) = self.services.replicas.get_mut(&overlay) else {
+    /// Passes a holder's entry to `fetch`, which takes it to any root.
+    fn report_entry(&mut self, overlay: OverlayId, is_urgent: bool) {
+        let Some((replica, rate)) = self.describe_replica(overlay) else {
             return;
         };
+        if let Some(local) = self.services.replicas.get_mut(&overlay) {
+            local.is_reported = true;
+        }
+
+        self.ctx.emit(Event::Entry {
+            overlay,
+            entry: Some(codec::encode(&HolderEntry(replica, rate))),
+            is_urgent,
+        });
+    }
+
+    /// The local replica and its requests per second, which then count as sent.
+    fn describe_replica(&mut self, overlay: OverlayId) -> Option<(Replica, Option<f32>)> {
+        let local = self.services.replicas.get_mut(&overlay)?;
+        local.has_new_load = false;
+
+        let mut replica = Replica::new(self.ctx.me.clone(), self.ctx.position, &local.status);
+        let (access, directory) = (&self.ctx.access, &self.ctx.directory);
+        replica.proof = access.prove_replica(directory, overlay, &replica.statement());
+        Some((replica, local.status.served))
+    }
+
+    /// Registers the local replica directly, unless it is a holder at another root.
+    pub(super) fn send_registration(&mut self, now: Time, overlay: OverlayId) {
+        if self.services.held.contains(overlay) && !self.is_root(overlay) {
+            return;
+        }
         let Some(root) = self
             .ctx
             .directory
@@ -105,14 +184,13 @@ impl Router<'_> {
         else {
             return;
         };
-        let mut replica = Replica::new(self.ctx.me.clone(), self.ctx.position, &local.status);
-        let (access, directory) = (&self.ctx.access, &self.ctx.directory);
-        replica.proof = access.prove_replica(directory, overlay, &replica.statement());
-        let rate = local.status.served;
-        local.has_new_load = false;
+        let Some((replica, rate)) = self.describe_replica(overlay) else {
+            return;
+        };
         // The root treats the connection as proof that the replica is alive.
         let remote = (root.id != self.ctx.me.id).then_some(root.id);
-        let before = std::mem::replace(&mut local.root, remote);
+        let local = self.services.replicas.get_mut(&overlay);
+        let before = local.and_then(|local| std::mem::replace(&mut local.root, remote));
         if let Some(before) = before.filter(|&before| before != root.id) {
             self.ctx.unwant(before, overlay, Interest::Serve);
         }
@@ -132,6 +210,13 @@ impl Router<'_> {
             return;
         };
         self.remove_replica(now, overlay, self.ctx.me.id);
+        if local.is_reported {
+            self.ctx.emit(Event::Entry {
+                overlay,
+                entry: None,
+                is_urgent: true,
+            });
+        }
         if let Some(root) = local.root {
             if self.ctx.is_connected(root) {
                 self.send(root, overlay, RouteMessage::Serve(None));
@@ -153,8 +238,14 @@ impl Router<'_> {
         let membership = self.memberships.rooted(overlay);
         let is_member = membership.is_some_and(|it| it.root.roster.contains(from));
         let is_holder = self.is_root(overlay) && self.ctx.directory.is_site(overlay);
-        if (is_member || is_holder) && replica.contact.id == from && self.verify(overlay, &replica)
-        {
+        if !(is_member || is_holder) || replica.contact.id != from {
+            return;
+        }
+
+        // Idle sites repeat their entries. `remove_unpermitted` reviews the permits of known ones.
+        let route = self.services.routes.get(&overlay);
+        let is_known = is_holder && route.is_some_and(|route| route.has_verified(&replica));
+        if is_known || self.verify(overlay, &replica) {
             self.add_replica(now, overlay, replica, rate);
         }
     }

@@ -20,8 +20,6 @@ const SUBSCRIBERS_MAX: usize = 1_024;
 const TABLE_MAX: usize = 4_096;
 /// Time without a refresh after which a replica or a subscriber expires.
 const EXPIRY: Duration = Duration::from_secs(7);
-/// A holder's heartbeats name each of its sites well within this time.
-const LASTING_EXPIRY: Duration = Duration::from_secs(2 * 3_600);
 /// Time after the last local lookup for which this node stays subscribed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum updates pushed per refresh interval. Later changes wait, so that a flapping replica
@@ -77,8 +75,6 @@ struct RegisteredReplica {
     replica: Replica,
     requests_per_s: Option<f32>,
     refreshed: Time,
-    /// When a holder's heartbeat last named this service.
-    named_at: Option<Time>,
 }
 
 impl ServiceRoute {
@@ -153,31 +149,25 @@ impl ServiceRoute {
             replica,
             requests_per_s,
             refreshed: now,
-            named_at: None,
         };
         let is_stored = self.table.insert(id, entry).is_ok();
         self.remove_cached(id);
         has_changed && is_stored
     }
 
-    /// Lets any heartbeat of node `id` renew its replica. Returns whether it is registered.
-    pub(super) fn make_lasting(&mut self, now: Time, id: NodeId) -> bool {
-        self.table
-            .get_mut(&id)
-            .map(|entry| entry.named_at = Some(now))
-            .is_some()
+    /// At the root: whether the table has this replica's signed statement, and so has verified it.
+    pub(super) fn has_verified(&self, replica: &Replica) -> bool {
+        let known = self.table.get(&replica.contact.id).map(|it| &it.replica);
+        known.is_some_and(|known| {
+            known.proof == replica.proof && known.statement() == replica.statement()
+        })
     }
 
-    pub(super) fn renew_lasting(&mut self, now: Time, has_heartbeat: impl Fn(NodeId) -> bool) {
-        for (&id, entry) in &mut self.table {
-            if entry
-                .named_at
-                .is_some_and(|at| now.since(at) < LASTING_EXPIRY)
-                && has_heartbeat(id)
-            {
-                entry.refreshed = now;
-            }
-        }
+    /// At the root: removes the replicas whose nodes fail `keep`. Returns whether it removed any.
+    pub(super) fn retain_registered(&mut self, keep: impl Fn(NodeId) -> bool) -> bool {
+        let before = self.table.len();
+        self.table.retain(|&node, _| keep(node));
+        self.table.len() < before
     }
 
     pub(super) const fn unsubscribe_local(&mut self) {

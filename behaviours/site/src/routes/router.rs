@@ -7,6 +7,7 @@ use opus_core::{BoundedMap, NodeId, OverlayId, Time};
 use super::{held::HeldSites, replica::Serving, route::ServiceRoute, wire::RouteMessage};
 use crate::{
     cell::Cell,
+    config::CLAIM_TIMEOUT,
     ctx::{Ctx, Interest},
     membership::Memberships,
     timer::Timer,
@@ -40,6 +41,8 @@ pub(super) struct LocalReplica {
     pub(super) root: Option<NodeId>,
     /// Whether its load has changed since then.
     pub(super) has_new_load: bool,
+    /// Whether `fetch` has an entry for it.
+    pub(super) is_reported: bool,
 }
 
 /// Handles the inputs that concern services, borrowing the parts that they involve.
@@ -130,9 +133,12 @@ impl<'a> Router<'a> {
 
     /// Sends the registrations and subscriptions that were waiting for a connection to `peer`.
     pub(crate) fn on_connected(&mut self, now: Time, peer: NodeId) {
-        self.register_again_at(now, peer);
+        if let Some(doubt) = self.services.held.doubts.get_mut(&peer) {
+            doubt.ask_at = now;
+            self.ctx.timers.set_earliest(Timer::Holders, now);
+        }
         for (overlay, interest) in self.ctx.interests().get(&peer).cloned().unwrap_or_default() {
-            if interest == Interest::Serve && !self.services.held.contains(overlay) {
+            if interest == Interest::Serve {
                 self.register(now, overlay);
             } else if interest == Interest::Route {
                 self.subscribe_upstream(now, overlay);
@@ -144,7 +150,8 @@ impl<'a> Router<'a> {
 
     /// Removes the replicas and subscriptions that depended on the connection to `peer`.
     pub(crate) fn on_disconnected(&mut self, now: Time, peer: NodeId) {
-        self.register_again_at(now, peer);
+        // The holders' next poll dials. A root that closes each connection thus gets a pause.
+        self.services.held.doubt(peer, now + CLAIM_TIMEOUT);
         let overlays: Vec<OverlayId> = self.services.routes.keys().copied().collect();
         for overlay in overlays {
             self.remove_replica(now, overlay, peer);
@@ -166,15 +173,7 @@ impl<'a> Router<'a> {
     /// Refreshes all registrations and subscriptions.
     pub(crate) fn on_timer(&mut self, now: Time) {
         self.expire_dial_backs(now);
-        let served: Vec<OverlayId> = self.services.replicas.keys().copied().collect();
-        for overlay in served {
-            let is_lasting = self.services.held.contains(overlay) && !self.is_root(overlay);
-            if !is_lasting || self.services.replicas[&overlay].has_new_load {
-                self.register(now, overlay);
-            }
-        }
-
-        self.services.held.expire_heartbeats(now);
+        self.refresh_registrations(now);
         let routed: Vec<OverlayId> = self.services.routes.keys().copied().collect();
         for overlay in routed {
             self.refresh(now, overlay);
@@ -196,7 +195,6 @@ impl<'a> Router<'a> {
         let Some(route) = self.services.routes.get_mut(&overlay) else {
             return;
         };
-        route.renew_lasting(now, |node| self.services.held.has_heartbeat(node));
         let has_changed = route.refresh(now, is_root, settled);
         let is_idle = route.is_idle();
         if has_changed {
@@ -264,7 +262,7 @@ impl<'a> Router<'a> {
     pub(super) fn is_settled(&self, now: Time, overlay: OverlayId) -> bool {
         let membership = self.memberships.rooted(overlay);
         let is_successor = membership.is_some_and(|it| it.senders().has_inherited())
-            || self.is_root(overlay) && self.services.held.has_taken_over(overlay);
+            || self.is_root(overlay) && self.ctx.elections.get(overlay).has_holder_taken_over();
         let route = self.services.routes.get(&overlay);
         let is_new = route.is_none_or(|route| now.since(route.table_started()) < SETTLE_TIME);
         !(is_successor && is_new)

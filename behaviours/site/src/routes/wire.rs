@@ -1,6 +1,6 @@
 //! Messages about the replicas of a service.
 
-use opus_core::{Contact, Malformed, NodeId};
+use opus_core::{Contact, Limits, Malformed, NodeId, Wire};
 use opus_model::Position;
 use serde::{Deserialize, Serialize};
 
@@ -49,6 +49,22 @@ pub enum RouteMessage {
         /// The node to dial.
         guest: Contact,
     },
+}
+
+/// A holder's replica and its requests per second, as the reports of `fetch` carry them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct HolderEntry(pub(super) Replica, pub(super) Option<f32>);
+
+impl Wire for HolderEntry {
+    const LIMITS: Limits = Limits {
+        text_keys: true,
+        ..Limits::STRICT
+    };
+
+    fn check(&mut self) -> Result<(), Malformed> {
+        self.1 = self.1.map(rate);
+        self.0.check()
+    }
 }
 
 /// The start of a page of the root's table, which is ordered by node.

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use opus_core::{NodeId, OverlayId, Time};
+use opus_core::{NodeId, OverlayId};
 use opus_relay::{Forward, LineEstimate};
 
 /// Bytes that a frame adds to its payload: its header and tag, and the headers of a packet.
@@ -28,8 +28,6 @@ pub struct Traffic {
     bytes: BTreeMap<OverlayId, u64>,
     /// See [`Forward::line`].
     pub(super) line: Option<LineEstimate>,
-    /// See [`Forward::line_backlog_at`].
-    pub(super) backlog_at: Option<Time>,
     /// See [`Forward::fetching_children`].
     pub(super) fetching: BTreeMap<OverlayId, BTreeSet<NodeId>>,
     /// Bytes on the wire of all pieces that were served.
@@ -47,7 +45,6 @@ impl Traffic {
         Self {
             bytes,
             line: forward.line(),
-            backlog_at: forward.line_backlog_at(),
             fetching: forward.fetching_children(),
             served: forward.piece_bytes() + forward.piece_bytes() / PAYLOAD_PER_HEADER_BYTE,
         }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use opus_core::{NodeId, Time};
-use opus_relay::{BACKLOG_MEMORY, LineCommand, LineEstimate};
+use opus_core::{Backoff, Time};
+use opus_relay::{LineCommand, LineEstimate};
 
 use crate::{
     ctx::Ctx,
@@ -15,12 +15,11 @@ use crate::{
 const MODEST: u64 = 1_000_000;
 /// The same if its owner has set a limit: 50 Mbit/s.
 const TRUSTED: u64 = 6_250_000;
-/// Shortest and longest pause between two trials. It doubles while they find nothing.
-const TRIAL_PAUSE: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(240));
-/// Children may leave before their frames have measured the line. A trial follows after this time.
-const SUSPECT_DELAY: Duration = Duration::from_secs(2);
-/// Two children that leave as starved within this time share their doubt of the estimate.
-const STARVED_WITHIN: Duration = Duration::from_secs(30);
+/// The pause between two trials, while they find nothing.
+const TRIAL_PAUSE: Backoff = Backoff::from_secs(15, 240);
+/// Lifetime of a measurement below [`NARROW_BYTES_PER_S`]. Another user's upload may have caused
+/// it, and a narrow node gets no new work that would correct it.
+const NARROW_FOR: Duration = Duration::from_hours(1);
 
 /// Follows the relay's estimate.
 #[derive(Debug, Default)]
@@ -29,30 +28,29 @@ pub(super) struct LineWatch {
     tried_at: Option<Time>,
     /// Trials since the rate last changed.
     trials: u32,
-    /// The child that last left as starved.
-    starved: Option<(NodeId, Time)>,
-    /// When the first child left as starved since the last trial.
-    suspect_since: Option<Time>,
-    /// Whether a child left as starved before the last trial. Its stale frames may have filled the
-    /// line throughout, so a second trial follows.
-    must_repeat: bool,
 }
 
 impl LineWatch {
     /// Updates `rate` from the relay's estimate.
-    pub(super) fn update(&mut self, rate: &mut Option<LineRate>, estimate: Option<LineEstimate>) {
+    pub(super) fn update(
+        &mut self,
+        now: Time,
+        rate: &mut Option<LineRate>,
+        estimate: Option<LineEstimate>,
+    ) {
         let before = std::mem::replace(&mut self.estimate, estimate.unwrap_or_default());
         if before.bytes_per_s > 0 && self.estimate.bytes_per_s == 0 {
             // The node has moved, and its earlier trials concern another line.
             *self = Self::default();
         }
-        let next = estimate.map(|it| LineRate {
-            bytes_per_s: if it.is_measured {
-                it.bytes_per_s
-            } else {
-                it.bytes_per_s.max(MODEST)
-            },
-            is_measured: it.is_measured,
+        let next = estimate.map(|it| {
+            let has_expired = it.bytes_per_s < NARROW_BYTES_PER_S && it.age(now) >= NARROW_FOR;
+            let is_measured = it.is_measured && !has_expired;
+            let presumed = if is_measured { 0 } else { MODEST };
+            LineRate {
+                bytes_per_s: it.bytes_per_s.max(presumed),
+                is_measured,
+            }
         });
         if let Some((old, new)) = rate.as_mut().zip(next)
             && is_noise(old.bytes_per_s, new.bytes_per_s)
@@ -64,50 +62,22 @@ impl LineWatch {
         }
     }
 
-    /// Clears the line of suspicion if it has had no backlog. The child then starved because this
-    /// node did, and a trial would only burden a neighbour.
-    pub(super) fn review_suspicion(&mut self, now: Time, backlog_at: Option<Time>) {
-        self.suspect_since.take_if(|&mut since| {
-            now >= since + SUSPECT_DELAY && backlog_at.is_none_or(|at| at + BACKLOG_MEMORY < since)
-        });
-    }
-
     /// The command for a trial, if one is due. `wants_more`: a tree needs more than the estimate.
     pub(super) fn poll_trial(&mut self, now: Time, wants_more: bool) -> Option<LineCommand> {
-        let pause = (TRIAL_PAUSE.0 * (1 << self.trials.min(8))).min(TRIAL_PAUSE.1);
-        let is_suspect = self.suspect_since.is_some()
-            && self
-                .starved
-                .is_some_and(|(_, at)| now >= at + SUSPECT_DELAY)
-            && self.tried_at.is_none_or(|at| now >= at + pause);
-        let repeats = self.must_repeat && self.tried_at.is_some_and(|at| now >= at + TRIAL_PAUSE.0);
+        let pause = TRIAL_PAUSE.nth(self.trials);
         let may_gain = if self.estimate.is_measured {
             now >= self.estimate.at.max(self.tried_at.unwrap_or_default()) + pause
         } else {
             let has_failed = self.estimate.bytes_per_s < MODEST && self.trials < 2;
             self.tried_at
-                .is_none_or(|at| has_failed && now >= at + TRIAL_PAUSE.1)
+                .is_none_or(|at| has_failed && now >= at + TRIAL_PAUSE.max)
         };
-        if !(is_suspect || repeats || wants_more && may_gain) {
+        if !(wants_more && may_gain) {
             return None;
         }
         self.tried_at = Some(now);
         self.trials += 1;
-        self.must_repeat = self.suspect_since.take().is_some();
         Some(LineCommand::Try)
-    }
-
-    /// Records that `child` has left as starved. Returns the command, unless a recent measurement
-    /// explains it.
-    pub(super) fn on_starved(&mut self, now: Time, child: NodeId) -> Option<LineCommand> {
-        self.suspect_since.get_or_insert(now);
-        let before = self.starved.replace((child, now));
-        let is_shared =
-            before.is_some_and(|(other, at)| other != child && now.since(at) <= STARVED_WITHIN);
-
-        let is_explained =
-            self.estimate.is_measured && now.since(self.estimate.at) < STARVED_WITHIN;
-        (!is_explained).then_some(LineCommand::Doubt { is_shared })
     }
 }
 
@@ -187,7 +157,7 @@ mod tests {
     fn watch(bytes_per_s: u64, is_measured: bool) -> LineWatch {
         let mut watch = LineWatch::default();
         let estimate = LineEstimate::stored(bytes_per_s, is_measured, Duration::ZERO);
-        watch.update(&mut None, Some(estimate));
+        watch.update(Time::ZERO, &mut None, Some(estimate));
         watch
     }
 
@@ -203,50 +173,24 @@ mod tests {
     }
 
     #[test]
+    fn only_a_narrow_measurement_expires() {
+        let planned = |bytes_per_s, minutes| {
+            let estimate = LineEstimate::stored(bytes_per_s, true, Duration::from_mins(minutes));
+            let mut rate = None;
+            LineWatch::default().update(Time::ZERO, &mut rate, Some(estimate));
+            rate.unwrap().bytes_per_s
+        };
+
+        assert_eq!(planned(12_000, 59), 12_000);
+        assert_eq!(planned(12_000, 60), MODEST);
+        assert_eq!(planned(400_000, 600), 400_000);
+    }
+
+    #[test]
     fn new_line_is_tried_at_once() {
         let mut watch = watch(2 * MODEST, false);
         assert!(watch.poll_trial(Time::ZERO, true).is_some());
-        watch.update(&mut None, Some(LineEstimate::default()));
+        watch.update(Time::ZERO, &mut None, Some(LineEstimate::default()));
         assert_eq!(trials(&mut watch, true), [1, 241]);
-    }
-
-    #[test]
-    fn starved_child_causes_no_trial_without_a_backlog() {
-        let cases = [(None, false), (Some(2), false), (Some(9), true)];
-        for (backlog_s, is_tried) in cases {
-            let (mut watch, now) = (watch(MODEST, false), Time::from_secs(12));
-            watch.on_starved(Time::from_secs(10), NodeId::from_index(1));
-            watch.review_suspicion(now, backlog_s.map(Time::from_secs));
-
-            assert_eq!(watch.poll_trial(now, false).is_some(), is_tried);
-        }
-    }
-
-    #[test]
-    fn later_child_does_not_clear_a_suspicion() {
-        let (mut watch, now) = (watch(MODEST, false), Time::from_secs(22));
-        watch.on_starved(Time::from_secs(10), NodeId::from_index(1));
-        watch.on_starved(Time::from_secs(20), NodeId::from_index(2));
-        watch.review_suspicion(now, Some(Time::from_secs(9)));
-
-        assert!(watch.poll_trial(now, false).is_some());
-    }
-
-    #[test]
-    fn only_another_child_shares_a_doubt() {
-        let mut watch = watch(MODEST, false);
-        for (child, is_shared) in [(1, false), (1, false), (2, true)] {
-            let doubt = watch.on_starved(Time::from_secs(1), NodeId::from_index(child));
-            assert_eq!(doubt, Some(LineCommand::Doubt { is_shared }));
-        }
-    }
-
-    #[test]
-    fn starved_child_causes_a_trial_and_its_repeat() {
-        for (wants_more, seconds) in [(false, [3, 18]), (true, [1, 16])] {
-            let mut watch = watch(MODEST, false);
-            watch.on_starved(Time::from_secs(1), NodeId::from_index(1));
-            assert_eq!(trials(&mut watch, wants_more), seconds);
-        }
     }
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use opus_apps::Spec;
-use opus_core::{NodeId, OverlayId, Time};
+use opus_core::{OverlayId, Time};
 use opus_overlay::{Capacity, Exploration, Rate, SenderLimit};
 
 use super::{
@@ -84,8 +84,7 @@ impl Upload {
         memberships: &mut Memberships,
         traffic: &Traffic,
     ) {
-        self.line.update(&mut ctx.line, traffic.line);
-        self.line.review_suspicion(now, traffic.backlog_at);
+        self.line.update(now, &mut ctx.line, traffic.line);
         // Pieces measure the line by using it, and padding would only delay them.
         if !traffic.fetching.is_empty() {
             self.trials_from = now + PIECES_PAUSE_MAX;
@@ -102,13 +101,6 @@ impl Upload {
         self.sample(ctx, now, memberships, traffic);
         self.review_price(ctx, memberships);
         self.review_overload(ctx, now, memberships);
-    }
-
-    /// Handles a child that has left because it was starved.
-    pub(crate) fn on_child_starved(&mut self, ctx: &mut Ctx, now: Time, child: NodeId) {
-        if let Some(doubt) = self.line.on_starved(now, child) {
-            ctx.relay(opus_relay::Command::Line(doubt));
-        }
     }
 
     /// Computes the capacity in each overlay, and passes changes to the overlay machine.

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use opus_core::{Contact, NodeId, Rng, Time};
+use opus_apps::App;
+use opus_core::{Contact, NodeId, OverlayId, Rng, Time};
 use opus_relay::{FlowId, FlowStats};
 use opus_site::{Traffic, lending::Connectivity};
 
@@ -20,13 +21,15 @@ pub struct Surroundings {
     pub has_other_addresses: bool,
     /// The node's reachability. Only the connected ones of its helpers count.
     pub connectivity: Connectivity,
+    /// The applications that cannot run at this node, and so get no lease.
+    pub unrunnable: BTreeSet<OverlayId>,
 }
 
 /// The wiring, and the inputs that no machine holds.
 #[derive(Debug)]
 pub(super) struct WiringState {
     pub(super) wiring: Wiring,
-    surroundings: Surroundings,
+    pub(super) surroundings: Surroundings,
     /// Bounded by the driver's connections.
     pub(super) connected: BTreeSet<NodeId>,
     /// Bytes of all frames sent.
@@ -131,6 +134,10 @@ impl WiredNode for Wired<'_> {
             network: "",
             now_s: self.now.since(Time::ZERO).as_secs(),
         }
+    }
+
+    fn runs(&self, app: &App) -> bool {
+        !self.surroundings.unrunnable.contains(&app.overlay)
     }
 
     fn known_peers(&self) -> KnownPeers {

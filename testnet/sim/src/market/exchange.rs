@@ -67,7 +67,7 @@ pub struct ExchangeCounts {
     /// Number of times that an agent corrected the holdings of a bidder.
     pub mended: u64,
     /// By kind, in the order of [`opus_market::exchange::wire::Payload`].
-    pub kinds: [u64; 11],
+    pub kinds: [u64; 10],
 }
 
 /// An input in flight to an agent.

@@ -165,6 +165,8 @@ impl<'a> WholeNetwork<'a> {
                 relays: is_public,
                 helpers: helpers.collect(),
             },
+            // A store lifts this at its first poll.
+            unrunnable: [self.overlay_named(SITE_NAME)].into(),
         };
         let router = self.driver.router_of(node);
         let me = Contact {

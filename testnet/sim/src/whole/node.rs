@@ -14,13 +14,14 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use opus_core::{Deadline, Input, Lane, Malformed, NodeId, Output, Time, codec};
+use opus_fetch::HostingRole;
 use opus_stack::{MachineCommand, Message, Node, NodeEvent};
 use opus_tunnel::Carrier;
 
 use self::{gate::GateMessage, tunnels::TunnelMessage};
 pub(super) use self::{
     gate::{Gate, NetworkKeys, StoredGate},
-    store::{MemoryStore, PieceDisk},
+    store::{MemoryStore, PieceDisk, StoreConditions},
     tunnels::{SessionKey, TunnelEnds},
 };
 use crate::host::{Host, StackHost, Tally};
@@ -61,6 +62,8 @@ pub(super) enum WholeMessage {
 pub(super) enum PlantedDefect {
     /// A holder does not report its full disk to the root.
     HidesFullDisk,
+    /// A node takes a lease, but no copy for it.
+    IgnoresLease,
     /// A session ends with its connection.
     NeverResumes,
     /// An expulsion affects only new connections.
@@ -101,10 +104,13 @@ impl WholeNode {
         gate.unwelcome_peers()
     }
 
-    /// Advances the copy of the hosted site. Returns whether the node must offer it to clients.
-    pub(super) fn poll_store(&mut self, now: Time, is_disk_full: bool) -> bool {
-        let store = self.store.as_mut();
-        store.is_some_and(|store| store.poll(now, self.stack.site(), is_disk_full))
+    /// Advances the copy of the hosted site. Returns the node's role, once it has the spec.
+    pub(super) fn poll_store(
+        &mut self,
+        now: Time,
+        conditions: StoreConditions,
+    ) -> Option<HostingRole> {
+        self.store.as_mut()?.poll(now, &mut self.stack, conditions)
     }
 
     /// Whether the protocols may use a connection to `peer`.
@@ -170,6 +176,7 @@ impl WholeNode {
                             message: *message,
                         },
                     );
+                    store.inform_site(now, &mut self.stack);
                 }
             }
             WholeMessage::Tunnel(message) => self.tunnels.on_message(now, from, &message),
@@ -254,6 +261,7 @@ impl Host for WholeNode {
         self.stack.handle_timeout(now);
         if let Some(store) = &mut self.store {
             store.handle_timeout(now);
+            store.inform_site(now, &mut self.stack);
         }
         if let Some(gate) = &mut self.gate {
             gate.handle_timeout(now);

@@ -33,12 +33,18 @@ pub(super) struct SitePlan {
     pub(super) copies: u8,
     /// The times of the releases after the first.
     pub(super) updates: Vec<Duration>,
-    pub(super) full_disks: Vec<FullDisk>,
+    pub(super) full_disks: Vec<HostTrouble>,
+    /// The operator of one host bans the site.
+    pub(super) ban: Option<HostTrouble>,
+    /// Whether the origin also serves while other nodes do.
+    pub(super) is_origin_willing: bool,
+    /// The node whose clients create demand for a lease. It never dies.
+    pub(super) visitor: usize,
 }
 
-/// A period in which a node's disk takes no content.
+/// A period in which a node cannot host.
 #[derive(Clone, Debug)]
-pub(super) struct FullDisk {
+pub(super) struct HostTrouble {
     pub(super) node: usize,
     pub(super) during: Range<Duration>,
 }
@@ -86,11 +92,15 @@ impl fmt::Display for OwnerPlan {
                 site.origin, site.copies, site.hosts
             )?;
             write!(f, ", updates at {:.1?}", site.updates)?;
-            for FullDisk { node, during } in &site.full_disks {
-                write!(f, "\n  Full disk: at {node} from {:.1?}", during.start)?;
-                if during.end < Duration::MAX {
-                    write!(f, " to {:.1?}", during.end)?;
-                }
+            write!(f, ", visited from {}", site.visitor)?;
+            if !site.is_origin_willing {
+                write!(f, ", with an unwilling origin")?;
+            }
+            for full in &site.full_disks {
+                write!(f, "\n  Full disk: {full}")?;
+            }
+            if let Some(ban) = &site.ban {
+                write!(f, "\n  Ban: {ban}")?;
             }
         }
         if let Some(ConnectionPlan { client, replica }) = self.connection {
@@ -111,6 +121,16 @@ impl fmt::Display for OwnerPlan {
     }
 }
 
+impl fmt::Display for HostTrouble {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "at {} from {:.1?}", self.node, self.during.start)?;
+        if self.during.end < Duration::MAX {
+            write!(f, " to {:.1?}", self.during.end)?;
+        }
+        Ok(())
+    }
+}
+
 fn draw_site(plan: &Plan, rng: &mut Rng) -> Option<SitePlan> {
     let origin = *plan.clients.choose(rng)?;
     let others: Vec<usize> = (0..plan.nodes.len())
@@ -118,32 +138,43 @@ fn draw_site(plan: &Plan, rng: &mut Rng) -> Option<SitePlan> {
         .collect();
     let hosts: Vec<usize> = others.sample(rng, HOSTS).copied().collect();
 
-    let mut full_disks = Vec::new();
-    for &node in hosts.iter().take(rng.random_range(0..=2)) {
-        let start = draw_time(plan.faulty, rng);
-        // Only a disk that stays full forces the root to choose another holder.
-        let end = if rng.random() {
-            Duration::MAX
-        } else {
-            start + draw_time(plan.faulty.saturating_sub(start), rng)
-        };
-        full_disks.push(FullDisk {
-            node,
-            during: start..end,
-        });
-    }
+    let full_disks = hosts.iter().take(rng.random_range(0..=2));
+    let full_disks = full_disks
+        .map(|&node| draw_trouble(plan, node, rng))
+        .collect();
 
     let mut updates: Vec<_> = (0..rng.random_range(0..=3))
         .map(|_| draw_time(plan.faulty, rng))
         .collect();
     updates.sort_unstable();
+    let copies = rng.random_range(1..=2);
+    let banning = *hosts.choose(rng)?;
     Some(SitePlan {
         origin,
         hosts,
-        copies: rng.random_range(1..=2),
+        copies,
         updates,
         full_disks,
+        ban: rng
+            .random_bool(0.5)
+            .then(|| draw_trouble(plan, banning, rng)),
+        is_origin_willing: rng.random(),
+        visitor: *plan.clients.choose(rng)?,
     })
+}
+
+fn draw_trouble(plan: &Plan, node: usize, rng: &mut Rng) -> HostTrouble {
+    let start = draw_time(plan.faulty, rng);
+    // Only lasting trouble forces the root to choose another holder.
+    let end = if rng.random() {
+        Duration::MAX
+    } else {
+        start + draw_time(plan.faulty.saturating_sub(start), rng)
+    };
+    HostTrouble {
+        node,
+        during: start..end,
+    }
 }
 
 fn draw_connection(plan: &Plan, rng: &mut Rng) -> Option<ConnectionPlan> {

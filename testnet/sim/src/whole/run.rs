@@ -225,12 +225,12 @@ impl<'a> WholeRun<'a> {
         while let Some((node, event)) = network.driver.poll_event() {
             self.programs.on_event(network, &event);
             if let Some(site) = &mut self.site {
-                site.on_event(&event);
+                site.on_event(network, node, &event);
             }
             if let NodeEvent::Site(Event::Attached { att, overlay, .. }) = event
                 && overlay == network.overlay(App::Service)
             {
-                add_replica(network, node, att);
+                add_replica(network, node, overlay, att);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! The replicas and the clients of the service, and the slots that the clients need.
 
 use opus_chaos::{App, Breach, Observation, Plan};
-use opus_core::Rng;
+use opus_core::{OverlayId, Rng};
 use opus_site::routes::{
     Exposure, Failover, NewReplica, Offer, Port, SilentNodes, Target, Unreached, latency_ms, weigh,
 };
@@ -134,11 +134,16 @@ impl ServiceClient {
     }
 }
 
-/// Makes the attached program `att` a replica.
-pub(super) fn add_replica(network: &mut WholeNetwork<'_>, node: usize, att: u32) {
+/// Makes the attached program `att` a replica of `overlay`.
+pub(super) fn add_replica(
+    network: &mut WholeNetwork<'_>,
+    node: usize,
+    overlay: OverlayId,
+    att: u32,
+) {
     let port = Port::from(u32::from(PORT));
     let replica = NewReplica {
-        overlay: network.overlay(App::Service),
+        overlay,
         att,
         ports: vec![(port, PORT)],
         exposure: Exposure::Untested(vec![port]),

@@ -171,6 +171,14 @@ fn finds_a_holder_that_hides_its_full_disk() {
 
 #[test]
 #[ignore = "slow"]
+fn finds_a_host_that_ignores_its_lease() {
+    assert_planted_found("lease", PlantedDefect::IgnoresLease, |_, owners| {
+        !owners.site.unwrap().is_origin_willing
+    });
+}
+
+#[test]
+#[ignore = "slow"]
 fn finds_a_tunnel_that_never_resumes() {
     assert_planted_found(
         "needless-reset",

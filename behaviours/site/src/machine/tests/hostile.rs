@@ -246,7 +246,6 @@ fn wild_message(rng: &mut Rng, overlay: OverlayId, spec: &[u8]) -> Message {
                 source: wild_contact(rng).id,
                 key: [3; 32].into(),
             }),
-            listed: rng.random(),
         },
         5 => wild_join(rng, overlay),
         6 => wild_welcome(rng, overlay),

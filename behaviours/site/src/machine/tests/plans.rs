@@ -382,6 +382,57 @@ fn rejoining_relay_node_is_enlisted_once_per_second() {
     assert!((1..=5).contains(&asked.get()), "{}", asked.get());
 }
 
+/// Whether node 1 is a relay node of the plan in each of 20 seconds with frames.
+fn stays_in_plan(net: &mut Net<Site>, overlay: OverlayId) -> bool {
+    (0..20).all(|_| {
+        flowed(net, overlay, 0, (100, 0));
+        net.run_for(Duration::from_millis(1_100));
+
+        let root = &net.machine(node(0)).memberships.get(overlay).unwrap().root;
+        let mut active = root.planner.as_ref().unwrap().nodes().active();
+        active.any(|id| id == node(1))
+    })
+}
+
+#[test]
+fn only_sink_may_take_long_to_answer() {
+    let (mut net, overlay) = with_sink(0.999);
+    net.set_fault(|_, _, _, message| match message {
+        Message::Enlist { .. } => LinkFault::Late(Duration::from_secs(9)),
+        _ => LinkFault::Deliver,
+    });
+
+    assert!(stays_in_plan(&mut net, overlay));
+}
+
+#[test]
+fn sink_joins_a_plan_faster_than_its_upload_unless_that_is_narrow() {
+    for (up_limit, joins) in [(500_000, true), (100_000, false)] {
+        let (mut net, overlay) = with_sink(0.999);
+        let lending = crate::Lending {
+            up_limit: Some(up_limit),
+            ..crate::Lending::default()
+        };
+        let (lending, traffic) = (Box::new(lending), crate::Traffic::default());
+        net.command(node(1), Command::Lend { lending, traffic });
+
+        let enlistment = Enlistment {
+            rate: 1_000_000,
+            key: [1; 32].into(),
+            prior: None,
+            peers: vec![Contact::bare(node(0)), Contact::bare(node(7))],
+        };
+        let message = Message::Enlist {
+            overlay,
+            enlistment,
+        };
+        receive(&mut net, 1, 0, message);
+
+        let monitored = net.machine(node(1)).monitored();
+        assert_eq!(monitored, Vec::from_iter(joins.then_some(node(0))));
+    }
+}
+
 #[test]
 fn job_numbers_differ_across_planners() {
     let (mut net, overlay) = with_sink(0.999);

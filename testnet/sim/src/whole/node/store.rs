@@ -1,30 +1,27 @@
 //! A node's store for one hosted site, with its disk in memory.
 //!
 //! The machines of `opus-fetch` decide, as in the daemon. A write takes no time and survives a
-//! power cut. Copies never expire, because a run is shorter than their time in the cache.
+//! power cut. Copies never expire, not even after a ban.
 
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use opus_apps::{AppRef, Content, Release};
 use opus_core::{Contact, Deadline, Input, Machine, Output, Rng, Time};
+use opus_dicast::{Scope, aggregate::KeyId};
 use opus_fetch::{
-    Command, CopyFacts, CopyProgress, CopyRoom, Digest, DiskCommand, Event, HolderDuty,
-    HolderState, Holding, HostingTerms, Message, ReleaseChoice, Spread,
+    Clearance, Command, Consent, CopyFacts, CopyProgress, CopyRoom, Digest, DiskCommand, Event,
+    Headroom, HolderDuty, HolderState, HostingFacts, HostingRole, HostingTerms, Message,
+    ReleaseChoice, Spread,
     manifest::{Index, Manifest, Piece},
 };
-use opus_site::{AppRow, Site};
-use opus_stack::NodeEvent;
+use opus_site::AppRow;
+use opus_stack::{MachineCommand, Node, NodeEvent};
 
 use super::PlantedDefect;
 
 /// Room for content on a disk that is not full. It holds all releases of a run.
 const DISK_BYTES: u64 = 1 << 20;
-/// The daemon's period for the first reports of 30 nodes.
-const REPORT_SPREAD: Duration = Duration::from_millis(300);
 const DISK_FULL: &str = "its disk is full";
 
 /// The pieces that a node keeps across restarts. Bounded by [`DISK_BYTES`].
@@ -46,7 +43,16 @@ pub(crate) struct MemoryStore {
     version: u64,
     /// Holds the outputs of one mutation.
     outputs: VecDeque<Output<Message, NodeEvent>>,
+    /// Holds the commands of one mutation.
+    for_site: Vec<opus_site::Command>,
     defect: Option<PlantedDefect>,
+}
+
+/// The operator's settings and the state of the disk, at one poll.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StoreConditions {
+    pub(crate) consent: Consent,
+    pub(crate) is_disk_full: bool,
 }
 
 /// The known pieces of a release, each with whether it is on disk.
@@ -74,6 +80,7 @@ impl MemoryStore {
             choice: ReleaseChoice::NONE,
             version: 0,
             outputs: VecDeque::new(),
+            for_site: Vec::new(),
             defect,
         }
     }
@@ -96,34 +103,54 @@ impl MemoryStore {
         self.outputs.pop_front()
     }
 
-    /// Brings the copy in line with the spec. Returns whether the node must offer it to clients.
-    pub(super) fn poll(&mut self, now: Time, site: &Site, is_disk_full: bool) -> bool {
-        self.is_disk_full = is_disk_full;
-        let Ok(row) = site.app(&self.app) else {
-            return false;
-        };
-        let app = row.app.overlay;
-        let content = row.app.spec.content.as_deref().expect("it is hosted");
+    /// Passes the machine's events for the site manager to it.
+    pub(super) fn inform_site(&mut self, now: Time, stack: &mut Node) {
+        for command in self.for_site.drain(..) {
+            stack.handle(now, Input::Command(MachineCommand::Site(command)));
+        }
+    }
 
-        let holding = self.spread.holding(app);
+    /// Brings the copy in line with the spec. Returns `None` until the node has that.
+    pub(super) fn poll(
+        &mut self,
+        now: Time,
+        stack: &mut Node,
+        conditions: StoreConditions,
+    ) -> Option<HostingRole> {
+        self.is_disk_full = conditions.is_disk_full;
+        let row = stack.site().app(&self.app).ok()?;
+        let app = row.app.overlay;
+        let content = row.app.spec.content.as_deref()?;
+
+        let hosting = self.facts(stack, &row, conditions.consent);
+        let role = self.spread.role(now, app, hosting);
         let facts = CopyFacts {
             now,
             is_new_spec: self.version != row.app.spec.version,
-            duty: Some(holding.map_or(HolderDuty::Spare, Holding::duty)),
-            is_origin: content.node.0 == self.me.id,
+            duty: role.duty(),
+            is_origin: role.own_duty() == HolderDuty::Origin,
             upload_until: Time::ZERO,
         };
         self.version = row.app.spec.version;
-        self.progress
-            .begin_poll(&facts, holding.is_some_and(Holding::is_complete));
-        let inventory = self.advance(&facts, content);
+        self.progress.begin_poll(&facts, role.is_complete());
+        let inventory = self.advance(&facts, content, role);
 
-        let terms = self.terms(&facts, &row, content);
-        self.command(now, Command::Follow(self.me.clone(), [(app, terms)].into()));
+        let members = stack.dicast().view(now, KeyId::MEMBERS, Scope::Root);
+        let nodes = members.map_or(0, |view| view.count);
+        let terms = self.terms(&facts, &row, role.own_duty(), nodes);
+        let runs = HostingFacts::may_lease(hosting.consent, hosting.clearance)
+            && terms.state.problem.is_none();
+        stack.surroundings_mut().unrunnable = (!runs).then_some(app).into_iter().collect();
+
+        let followed = role.is_followed().then_some((app, terms));
+        self.command(
+            now,
+            Command::Follow(self.me.clone(), followed.into_iter().collect()),
+        );
         if let Some(pieces) = inventory {
             self.command(now, Command::Inventory(app, pieces));
         }
-        self.serving().is_some()
+        Some(role)
     }
 
     /// Stores a piece from the owner or from a peer.
@@ -137,8 +164,29 @@ impl MemoryStore {
         self.choice.chosen().map(|release| Digest(release.manifest))
     }
 
+    /// The site is public, and its hosts have no limits.
+    fn facts(&self, stack: &Node, row: &AppRow<'_>, consent: Consent) -> HostingFacts {
+        let origin = row.app.spec.content.as_ref().map(|it| it.node.0);
+        let mut tenants = stack.trader().tenants();
+        let ignores_lease = self.defect == Some(PlantedDefect::IgnoresLease);
+
+        HostingFacts {
+            consent,
+            clearance: Clearance::Cleared,
+            headroom: Headroom::Ample,
+            is_origin: origin == Some(self.me.id),
+            has_lease: tenants.any(|(bidder, _)| bidder.app == row.app.overlay) && !ignores_lease,
+            is_root: row.root.is_some_and(|root| root.id == self.me.id),
+        }
+    }
+
     /// Carries out the commands of one poll. Returns the machine's new inventory.
-    fn advance(&mut self, facts: &CopyFacts, content: &Content) -> Option<Vec<(Piece, bool)>> {
+    fn advance(
+        &mut self,
+        facts: &CopyFacts,
+        content: &Content,
+        role: HostingRole,
+    ) -> Option<Vec<(Piece, bool)>> {
         if !facts.is_needed() {
             self.choice.pause();
         }
@@ -156,8 +204,11 @@ impl MemoryStore {
                     None => self.progress.fail(facts.now, DISK_FULL.to_owned()),
                 },
                 DiskCommand::Offer => {
-                    self.choice
-                        .offer(content.current, self.progress.is_whole(), false);
+                    self.choice.offer(
+                        content.current,
+                        self.progress.is_whole(),
+                        role.is_urgent(true),
+                    );
                 }
             }
         }
@@ -193,7 +244,14 @@ impl MemoryStore {
         Some(listing.pieces)
     }
 
-    fn terms(&self, facts: &CopyFacts, row: &AppRow<'_>, content: &Content) -> HostingTerms {
+    fn terms(
+        &self,
+        facts: &CopyFacts,
+        row: &AppRow<'_>,
+        duty: HolderDuty,
+        nodes: u64,
+    ) -> HostingTerms {
+        let content = row.app.spec.content.as_deref().expect("it is hosted");
         let shortage = self
             .room
             .shortage_of_spare(content.current.bytes, self.free_bytes());
@@ -213,15 +271,11 @@ impl MemoryStore {
             guests: [].into(),
             root: row.root.cloned(),
             epoch: row.epoch,
-            duty: if facts.is_origin {
-                HolderDuty::Origin
-            } else {
-                HolderDuty::Spare
-            },
+            duty,
             has_content: self.room.used_bytes() > 0,
             is_watched: false,
             is_site: true,
-            report_spread: REPORT_SPREAD,
+            nodes,
             state: HolderState {
                 is_whole: self.progress.is_whole(),
                 serving: self.serving(),
@@ -239,7 +293,7 @@ impl MemoryStore {
         }
     }
 
-    fn command(&mut self, now: Time, command: Command) {
+    pub(crate) fn command(&mut self, now: Time, command: Command) {
         self.handle(now, Input::Command(command));
     }
 
@@ -273,6 +327,18 @@ impl MemoryStore {
             Event::Write(piece, bytes) => {
                 self.write(bytes);
                 self.command(now, Command::Written(piece));
+            }
+            Event::Entries(overlay, entries) => {
+                let entries = entries
+                    .into_iter()
+                    .map(|(node, entry)| (node, entry.into()))
+                    .collect();
+                self.for_site
+                    .push(opus_site::Command::Entries { overlay, entries });
+            }
+            Event::Unanswered(overlay, root) => {
+                self.for_site
+                    .push(opus_site::Command::Unanswered { overlay, root });
             }
             Event::Address(_) | Event::Logs(..) | Event::Lines(..) => {}
         }

@@ -63,7 +63,7 @@ fn agent_crash_during_trades_neither_loses_nor_oversells_slots() {
         for at in dead {
             network.replace_agent(at, &scene);
         }
-        // After a change of agent, cells and regions reconcile their counts each round.
+        // After a change of agent, cells report their counts each round.
         run(&mut network, &scene, 10);
         network.finish();
         let differ = difference(&network.held(), &network.books());
@@ -123,8 +123,8 @@ fn slots_of_permanently_failed_region_expire() {
         for at in dead {
             network.crash(at);
         }
-        // Their slots expire after 30 rounds, and cells check for that once per epoch.
-        run(&mut network, &scene, 50);
+        // Their slots lapse after seven rounds, unless a trade has locked them.
+        run(&mut network, &scene, 20);
         let lives = |at: usize| !dead.contains(&at);
         let kept = network.books().into_iter();
         let kept: Vec<_> = kept
@@ -162,14 +162,26 @@ fn transfer_of_missing_slots_is_abandoned_quickly() {
         ExchangeNetwork::new(&scene, &prices, &patient, ExchangeConditions::default());
     run(&mut network, &scene, 20);
     let home = scene.pairs[0].home;
-    network.command(
-        home,
-        Command::Inherited {
-            bidder: bidder_of(&scene, 0),
-            cell: Cell((home as u64 + 1) % 6),
-            slots: 3,
-        },
-    );
+    network.finish();
+    let rows = |rows: Vec<(usize, usize, u32)>| {
+        let rows = rows.into_iter();
+        rows.map(|(pair, cell, slots)| (bidder_of(&scene, pair), Cell(cell as u64), slots))
+    };
+    let own = Cell(home as u64);
+    let book = rows(network.books()).filter(|&(_, cell, _)| cell == own);
+    let held = rows(network.held()).filter(|(bidder, ..)| bidder.home() == own);
+    let missing = (bidder_of(&scene, 0), Cell((own.0 + 1) % 6), 3);
+    let lead = Lead {
+        cell: own,
+        clock_ms: 24_000,
+        book: book.map(|(bidder, _, slots)| (bidder, slots)).collect(),
+        held: Some(held.chain([missing]).collect()),
+    };
+    network.command(home, Command::Lead(lead));
+    network.value(&scene);
+    for at in 0..scene.cells.len() {
+        network.command(at, Command::Pause(false));
+    }
     let before = network.counts().kinds[GIVE];
     run(&mut network, &scene, 15);
     let gives = network.counts().kinds[GIVE] - before;
@@ -203,13 +215,9 @@ fn cell_is_written_off_when_its_agent_changes_cells() {
     let scene = scene(4, 10, 4);
     let mut network = network(&scene, 4);
     run(&mut network, &scene, 20);
-    let away = |network: &ExchangeNetwork| {
-        let rows = network.held().into_iter();
-        let rows = rows.filter(|&(pair, cell, _)| scene.pairs[pair].home != cell);
-        rows.map(|(_, cell, _)| cell).collect::<Vec<_>>()
-    };
-    let renamed = *away(&network)
-        .first()
+    let mut held = network.held().into_iter();
+    let (_, renamed, _) = held
+        .find(|&(pair, cell, _)| scene.pairs[pair].home != cell)
         .expect("some bidders have remote slots");
     let lead = Lead {
         cell: Cell(100),
@@ -218,7 +226,13 @@ fn cell_is_written_off_when_its_agent_changes_cells() {
         held: Some(Vec::new()),
     };
     network.command(renamed, Command::Lead(lead));
-    run(&mut network, &scene, 20);
-    let counted = away(&network).contains(&renamed);
+    // The scene has no bidders of the new cell, so only single bidders can be inspected.
+    network.run(20);
+    let others = (0..scene.pairs.len()).filter(|&pair| scene.pairs[pair].home != renamed);
+    let mut offers = others.flat_map(|pair| {
+        let explanation = network.explain(&scene, pair);
+        explanation.expect("its agent is alive").offers
+    });
+    let counted = offers.any(|offer| offer.cell == Cell(renamed as u64) && offer.held > 0);
     assert!(!counted, "other regions still count slots in the old cell");
 }

@@ -13,9 +13,9 @@ use opus_market::{
     exchange::{
         Command, Config, Event, Lead, Market, Message,
         wire::{
-            Bid, Commit, Give, Gone, HopPrices, Origin, PRICES, Payload, Prepare, Price, Quote,
-            RATES, ReleaseOffer, ReleaseReport, Renew, SAVINGS_MAX, Savings, Slots, Trade, Vote,
-            VoteReason,
+            Bid, Commit, Give, HopPrices, Origin, PRICES, Payload, Prepare, Price, Quote, RATES,
+            ReleaseOffer, ReleaseReport, Renew, SAVINGS_MAX, Savings, SlotRange, Slots, Trade,
+            Vote, VoteReason,
         },
     },
 };
@@ -67,6 +67,9 @@ fn prices(rng: &mut Rng) -> HopPrices {
 fn bid(rng: &mut Rng) -> Bid {
     let mut values: Vec<_> = (0..rng.random_range(0..16)).map(|_| money(rng)).collect();
     values.sort_unstable_by(|one, other| other.cmp(one));
+    let hops = rng.random_range(0..2);
+    // A bid that may move holders must leave room for them in its path.
+    let path_max = if hops == 0 { 3 } else { 1 };
     Bid {
         trade: Trade {
             cell: Cell(rng.random_range(0..CELLS)),
@@ -75,8 +78,10 @@ fn bid(rng: &mut Rng) -> Bid {
         bidder: bidder(rng),
         values: Few(values),
         stop: money(rng),
-        hops: rng.random_range(0..2),
-        path: Few((0..rng.random_range(0..4)).map(|_| bidder(rng)).collect()),
+        hops,
+        path: Few((0..rng.random_range(0..=path_max))
+            .map(|_| bidder(rng))
+            .collect()),
         origin: rng.random_bool(0.3).then(|| Origin {
             cell: Cell(rng.random_range(0..CELLS)),
             reserve: money(rng),
@@ -104,12 +109,16 @@ fn vote(rng: &mut Rng) -> Vote {
             liked: savings(rng),
         }),
         release_prices: rng.random_bool(0.5).then(|| prices(rng)),
+        swaps: rng.random(),
     }
 }
 
 fn body(rng: &mut Rng) -> Payload {
     let to = rng.random_bool(0.5).then(|| bidder(rng));
-    let counts = |rng: &mut Rng| (bidder(rng), rng.random_bool(0.8).then(|| slots(rng)));
+    let counts = |rng: &mut Rng| {
+        let (min, max) = (slots(rng), slots(rng));
+        (bidder(rng), SlotRange { min, max })
+    };
     match rng.random_range(0..13) {
         0 => Payload::ReleaseReport(ReleaseReport {
             unserved_bid: money(rng),
@@ -129,8 +138,8 @@ fn body(rng: &mut Rng) -> Payload {
             to,
             slots: slots(rng),
         }),
-        5 => Payload::Renew(Renew {
-            round: rng.random_range(0..40),
+        5 | 11 => Payload::Renew(Renew {
+            version: version(rng),
             after: to,
             last: rng.random_bool(0.7),
             counts: Few((0..rng.random_range(0..4)).map(|_| counts(rng)).collect()),
@@ -142,13 +151,6 @@ fn body(rng: &mut Rng) -> Payload {
         }),
         9 => Payload::Done(Few(vec![(bidder(rng), slots(rng))])),
         10 => Payload::Abort,
-        11 => Payload::Gone(Gone {
-            bidder: bidder(rng),
-            slots: slots(rng),
-            given: rng
-                .random_bool(0.5)
-                .then(|| Cell(rng.random_range(0..CELLS))),
-        }),
         _ => Payload::Outcome,
     }
 }
@@ -163,12 +165,18 @@ fn serial(rng: &mut Rng) -> u64 {
     }
 }
 
+/// Spans many magnitudes, so that some later versions are newer than all earlier ones.
+fn version(rng: &mut Rng) -> u64 {
+    rng.random::<u64>() >> rng.random_range(0..64)
+}
+
 fn random_message(rng: &mut Rng) -> Input<Command, Message> {
     let cell = rng.random_range(1..CELLS);
     let message = Message {
         cell: Cell(cell),
         serial: serial(rng),
         floor: if rng.random_bool(0.9) { 0 } else { serial(rng) },
+        version: version(rng),
         body: body(rng),
     };
     let message = decode_wire(&encode(&message)).expect("the message is well-formed");
@@ -306,6 +314,7 @@ fn failed_transfer_notifies_its_recipient() {
         cell: bidder.home(),
         serial: 1 << 32,
         floor: 0,
+        version: 0,
         body: Payload::Give(Give {
             bidder,
             to: Some(to),
@@ -314,67 +323,67 @@ fn failed_transfer_notifies_its_recipient() {
     };
     let from = node(1);
     market.handle(Time::ZERO, Input::Received { from, message });
-    let mut notices = Vec::new();
+    let mut reports = Vec::new();
     while let Some(due) = market
         .poll_timeout()
-        .filter(|due| due.at < Time::from_secs(4))
+        .filter(|due| due.at < Time::from_secs(3))
     {
         market.handle_timeout(due.at);
         while let Some(output) = market.poll_output() {
             if let Output::Send { to, message, .. } = output
-                && let Payload::Gone(gone) = message.body
+                && let Payload::Renew(renew) = message.body
             {
-                notices.push((to, gone));
+                reports.push((to, renew.counts.0));
             }
         }
     }
-    let gone = Gone {
-        bidder: to,
-        slots,
-        given: Some(bidder.home()),
-    };
-    assert_eq!(notices.first(), Some(&(node(2), gone)));
+    assert!(reports.contains(&(node(2), Vec::new())), "{reports:?}");
 }
 
 #[test]
 fn failed_transfer_cannot_remove_unrelated_slots() {
     let mut market = machine(1);
-    let bidder = Bidder {
-        region: Region::default(),
+    let of = |cell| Bidder {
+        region: Region {
+            cell: Cell(cell),
+            part: 0,
+        },
         app: OverlayId(1),
     };
-    let at = Cell(1);
-    for (now, input) in inputs(1, 0) {
+    for (now, mut input) in inputs(1, 0) {
+        if let Input::Command(Command::Lead(lead)) = &mut input {
+            lead.book = vec![(of(2), 5)];
+        }
         market.handle(now, input);
     }
-    let (cell, slots) = (at, 5);
-    let inherited = Command::Inherited {
-        bidder,
-        cell,
-        slots,
+    let message = Message {
+        cell: Cell(1),
+        serial: 1 << 32,
+        floor: 0,
+        version: 0,
+        body: Payload::Give(Give {
+            bidder: of(1),
+            to: Some(of(2)),
+            slots: Slots(3),
+        }),
     };
-    market.handle(Time::ZERO, Input::Command(inherited));
-    let mut left = |serial, given| {
-        let slots = Slots(3);
-        let message = Message {
-            cell: at,
-            serial,
-            floor: 0,
-            body: Payload::Gone(Gone {
-                bidder,
-                slots,
-                given,
-            }),
-        };
-        let from = node(1);
-        market.handle(Time::ZERO, Input::Received { from, message });
-        market.held().map(|(.., slots)| slots).sum::<u32>()
-    };
-    let first = 1 << 32;
-    assert_eq!(
-        left(first, Some(Cell(2))),
-        5,
-        "that region promised no slots"
-    );
-    assert_eq!(left(first + 1, None), 2, "the cell itself lost the slots");
+    let from = node(1);
+    market.handle(Time::ZERO, Input::Received { from, message });
+    let mut ranges = Vec::new();
+    while let Some(due) = market
+        .poll_timeout()
+        .filter(|due| due.at < Time::from_secs(3))
+    {
+        market.handle_timeout(due.at);
+        while let Some(output) = market.poll_output() {
+            if let Output::Send { to, message, .. } = output
+                && let Payload::Renew(renew) = message.body
+                && to == node(2)
+            {
+                ranges.extend(renew.counts.0.iter().map(|(_, it)| (it.min.0, it.max.0)));
+            }
+        }
+    }
+    ranges.dedup();
+    assert_eq!(ranges, [(5, 5)], "while it waits, and afterwards");
 }
