@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use opus_core::Time;
+use opus_core::{Backoff, Time};
 
 use crate::{
     connection::{Carrier, Connection},
@@ -35,9 +35,8 @@ const LOSS_ALLOWANCE: Duration = Duration::from_millis(100);
 
 const SEEK_TIME: Duration = Duration::from_secs(10);
 
-/// Bounds of the pause after a vain search, which doubles. A path that gets worse ends it.
-const PAUSE_MIN: Duration = Duration::from_secs(20);
-const PAUSE_MAX: Duration = Duration::from_secs(600);
+/// Pause after a vain search. A path that gets worse ends it.
+const PAUSE: Backoff = Backoff::from_secs(20, 600);
 
 /// Time for which the direct path must be good before the session returns.
 const RETURN_AFTER: Duration = Duration::from_secs(30);
@@ -87,6 +86,8 @@ struct ChosenCircuit<Id> {
     id: Id,
     /// Without the session's own queue.
     rtt: Duration,
+    /// Whether `rtt` is still that of the circuit that this one has replaced.
+    is_unmeasured: bool,
     needed_at: Time,
 }
 
@@ -124,8 +125,7 @@ impl<Id: Copy + Ord> Detours<Id> {
             avoids_direct
         };
 
-        self.chosen
-            .take_if(|chosen| connections.iter().all(|on| on.id != chosen.id));
+        self.replace_closed(connections);
         let direct = connections
             .iter()
             .filter(|on| on.carrier != Carrier::Circuit)
@@ -168,7 +168,9 @@ impl<Id: Copy + Ord> Detours<Id> {
         let mut measured = connections.to_vec();
         measured.retain(|on| {
             let is_candidate = self.is_seeking() && on.carrier == Carrier::Circuit;
-            let is_doubted = on.id == current.id && (is_suspect || self.is_seeking());
+            let is_unmeasured = self.chosen.is_some_and(|chosen| chosen.is_unmeasured);
+            let is_doubted =
+                on.id == current.id && (is_suspect || is_unmeasured || self.is_seeking());
 
             is_candidate || is_doubted || (self.chosen.is_some() && Some(on) == direct)
         });
@@ -177,6 +179,20 @@ impl<Id: Copy + Ord> Detours<Id> {
             .retain(|&id, _| measured.iter().any(|on| on.id == id));
         measured.retain(|on| self.probes.entry(on.id).or_default().begin(now));
         measured
+    }
+
+    /// Chooses another circuit if the chosen one has closed, as it does if its relay is lossy. The
+    /// direct path is no better for that.
+    pub(crate) fn replace_closed(&mut self, connections: &[Connection<Id>]) {
+        let Some(chosen) = self.chosen else { return };
+        if connections.iter().all(|on| on.id != chosen.id) {
+            let other = connections.iter().find(|on| on.carrier == Carrier::Circuit);
+            self.chosen = other.map(|on| ChosenCircuit {
+                id: on.id,
+                is_unmeasured: true,
+                ..chosen
+            });
+        }
     }
 
     pub(crate) fn on_measured(&mut self, now: Time, id: Id) {
@@ -261,12 +277,13 @@ impl<Id: Copy + Ord> Detours<Id> {
             self.chosen = Some(ChosenCircuit {
                 id,
                 rtt,
+                is_unmeasured: false,
                 needed_at: now,
             });
             self.seeks_until = None;
             self.tolerated = ToleratedPath::default();
         } else if now >= until {
-            let pause = (2 * self.tolerated.pause).clamp(PAUSE_MIN, PAUSE_MAX);
+            let pause = PAUSE.after(self.tolerated.pause);
             self.tolerated = ToleratedPath {
                 until: now + pause,
                 pause,
@@ -281,7 +298,7 @@ impl<Id: Copy + Ord> Detours<Id> {
         let direct_rtt = direct.and_then(|id| self.least(id));
         let circuit_rtt = self.chosen().and_then(|id| self.least(id));
         if let (Some(chosen), Some(rtt)) = (&mut self.chosen, circuit_rtt) {
-            chosen.rtt = rtt;
+            (chosen.rtt, chosen.is_unmeasured) = (rtt, false);
         }
 
         if let Some(chosen) = &mut self.chosen

@@ -19,7 +19,7 @@ const GROWTH_MAX: u64 = 4;
 const ROUND_MIN: Duration = Duration::from_millis(20);
 /// Age at which the base delay is measured again, with a drained queue as in BBR.
 const BASE_AGE_MAX: Duration = Duration::from_secs(10);
-/// The same after the window has halved: the delay may come from a queue of other traffic.
+/// The same after the window has halved, because the delay may come from a queue of other traffic.
 const BASE_AGE_SHRUNK: Duration = Duration::from_secs(1);
 /// Rounds of that measurement. The first drains the queue.
 const PROBE_ROUNDS: u8 = 2;
@@ -44,6 +44,10 @@ pub(crate) struct Flight {
     /// The round trip without a queue of our own.
     base: Duration,
     base_at: Time,
+    /// The base before a measurement whose result has not been checked yet.
+    base_before: Option<Duration>,
+    /// The window during the last measurement.
+    probed_window: u64,
     marks: VecDeque<Mark>,
     round: FlightRound,
     /// While the base delay is measured: the window, and the rounds left.
@@ -73,6 +77,8 @@ impl Default for Flight {
             peak: 0,
             base: Duration::MAX,
             base_at: Time::ZERO,
+            base_before: None,
+            probed_window: 0,
             marks: VecDeque::new(),
             round: FlightRound::default(),
             probe: None,
@@ -139,11 +145,21 @@ impl Flight {
             self.window = round.window.max(self.window / 2).max(FLIGHT_MIN);
         }
         let age = now.since(self.base_at);
-        if age >= BASE_AGE_MAX || age >= BASE_AGE_SHRUNK && self.window <= self.peak / 2 {
+        let has_risen = |before: &Duration| self.base > *before + *before / 8;
+        if let Some(before) = self.base_before.take().filter(has_risen) {
+            // A path that has slowed down keeps a queue during the measurement, and looks longer.
+            self.window = scaled(self.window, before, self.base).max(FLIGHT_MIN);
+            self.start_probe(scaled(self.probed_window, before, self.base));
+        } else if age >= BASE_AGE_MAX || age >= BASE_AGE_SHRUNK && self.window <= self.peak / 2 {
             let product = scaled(round.window, self.base, target);
-            self.probe = Some(((product / 4 * 3).max(FLIGHT_MIN / 2), PROBE_ROUNDS));
-            self.base = Duration::MAX;
+            self.start_probe(product / 4 * 3);
         }
+    }
+
+    fn start_probe(&mut self, window: u64) {
+        self.probed_window = window.max(FLIGHT_MIN / 2);
+        self.probe = Some((self.probed_window, PROBE_ROUNDS));
+        self.base_before = Some(std::mem::replace(&mut self.base, Duration::MAX));
     }
 }
 

@@ -7,9 +7,10 @@
 //! substream, where the receiver skips duplicates. Datagrams are never repeated.
 //!
 //! [`Paths`] chooses the connections, and decides when to dial and when to give up. The client's
-//! node is the *dialler*: it opens all channels and substreams.
+//! node is the *dialler*: it opens all channels and substreams. A [`PeerPath`] does the dialling
+//! for the node's other users of a peer.
 //!
-//! Neither type is a `Machine`, because payload bypasses the event loop. They have the same
+//! No type here is a `Machine`, because payload bypasses the event loop. They have the same
 //! contract: no clock, I/O or randomness.
 
 #![forbid(unsafe_code)]
@@ -23,7 +24,9 @@ mod detour;
 mod flight;
 mod frame;
 mod outbox;
+mod path_age;
 mod paths;
+mod peer_path;
 mod reader;
 mod report;
 mod session;
@@ -38,7 +41,9 @@ pub use self::{
     cut::Cut,
     frame::{HEADER, Hello, Slot, unknown_session},
     outbox::SessionTask,
-    paths::{PathAction, Paths, Via},
+    path_age::Via,
+    paths::{PathAction, Paths},
+    peer_path::{PeerAction, PeerPath},
     report::PathOutlook,
     session::{Opened, Session, Side},
     substream::SubstreamId,

@@ -13,35 +13,24 @@ use crate::{
     cut::Cut,
     detour::Detours,
     frame::Slot,
+    path_age::{PathAge, Via},
     report::PathOutlook,
     session::{Session, Side},
     substream::SubstreamId,
 };
 
 /// Silence after which a lane has lost its path: two intervals between pings.
-const SILENCE: Duration = Duration::from_secs(4);
+pub(crate) const SILENCE: Duration = Duration::from_secs(4);
 /// Time for which a session then waits for a path.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// The same for the first path, and for a session without clients.
 const PATIENCE_UNUSED: Duration = Duration::from_secs(8);
 /// Time in which a lane may move to another connection before the session counts as waiting.
-const GRACE: Duration = Duration::from_secs(1);
+pub(crate) const GRACE: Duration = Duration::from_secs(1);
 /// Time after the end of a connection in which a refused dial means that the peer has stopped.
 const REFUSAL_TIME: Duration = Duration::from_secs(15);
 /// Minimum interval between two substreams for one slot on one connection.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
-/// Bounds of the interval between two attempts at a better path: a quarter of the path's age.
-const IMPROVE_INTERVALS: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(300));
-
-/// The path of a tunnel.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Via {
-    Direct,
-    /// Through a circuit relay.
-    Relay,
-    /// The tunnel has no path, and its clients wait for one.
-    Waiting,
-}
 
 /// A request to the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,9 +63,7 @@ pub struct Paths<Id> {
     outage: Option<Outage>,
     outlook: PathOutlook,
     detours: Detours<Id>,
-    via: Via,
-    via_since: Time,
-    improve_at: Time,
+    age: PathAge,
     /// When a lane loses its path, unless it is heard until then.
     silent_at: Time,
 }
@@ -97,9 +84,7 @@ impl<Id> Default for Paths<Id> {
             outage: None,
             outlook: PathOutlook::default(),
             detours: Detours::default(),
-            via: Via::Waiting,
-            via_since: Time::ZERO,
-            improve_at: Time::ZERO,
+            age: PathAge::waiting_since(Time::ZERO),
             silent_at: Time::ZERO,
         }
     }
@@ -144,7 +129,7 @@ impl<Id: Copy + Ord> Paths<Id> {
             let outage = *self.outage.get_or_insert(Outage {
                 since: now,
                 check_at: now + SILENCE.saturating_sub(silence),
-                is_abrupt: self.via == Via::Direct && silence < SILENCE,
+                is_abrupt: self.via() == Via::Direct && silence < SILENCE,
             });
             let refusals = outage.since..outage.since + REFUSAL_TIME;
             let is_refused = refused_at.is_some_and(|at| refusals.contains(&at));
@@ -188,12 +173,12 @@ impl<Id: Copy + Ord> Paths<Id> {
     }
 
     pub const fn via(&self) -> Via {
-        self.via
+        self.age.via()
     }
 
     /// The longest time until the next [`Self::poll`]. New connections cause no wake.
     pub fn interval(&self, now: Time) -> Duration {
-        let changed_at = self.outage.map_or(self.via_since, |outage| outage.since);
+        let changed_at = self.outage.map_or(self.age.since(), |outage| outage.since);
         let regular = Duration::from_millis(match self.outage {
             _ if now.since(changed_at) < 2 * GRACE => 25,
             Some(_) => 200,
@@ -232,8 +217,11 @@ impl<Id: Copy + Ord> Paths<Id> {
                     .map(|on| PathAction::Open(Slot::QUERY, on)),
             );
             actions.extend(self.detours.is_seeking().then_some(PathAction::Detour));
-        } else {
+        } else if session.is_attached(Slot::URGENT) {
+            // The path is silent, which is a matter for `search`.
             self.detours = Detours::default();
+        } else {
+            self.detours.replace_closed(connections);
         }
 
         // A good spare circuit prevents a search, so the lanes must leave a lossy one without that.
@@ -289,7 +277,7 @@ impl<Id: Copy + Ord> Paths<Id> {
             .iter()
             .any(|&lane| self.works(now, session, lane))
         {
-            self.via = Via::Waiting;
+            self.age.set(now, Via::Waiting);
         }
         if !session.is_new() && session.is_used() {
             actions.push(PathAction::Reserve);
@@ -317,17 +305,11 @@ impl<Id: Copy + Ord> Paths<Id> {
         let used = self.lanes.iter().flatten().map(|(it, _)| it.carrier).max();
         let is_relayed = used.unwrap_or(best) == Carrier::Circuit;
         let via = if is_relayed { Via::Relay } else { Via::Direct };
-        let (shortest, longest) = IMPROVE_INTERVALS;
-        if std::mem::replace(&mut self.via, via) != via {
-            self.via_since = now;
-            // A new circuit starts hole punching by itself.
-            self.improve_at = if is_relayed { now + shortest } else { now };
-        }
+        self.age.set(now, via);
         // Each punch takes a new circuit, and a shared server has many idle sessions.
-        if now < self.improve_at || (is_relayed && !session.is_used()) {
+        if (is_relayed && !session.is_used()) || !self.age.poll_improvement(now) {
             return None;
         }
-        self.improve_at = now + (now.since(self.via_since) / 4).clamp(shortest, longest);
         let has_quic = connections.iter().any(|on| on.carrier.is_quic());
         match best {
             Carrier::Loopback | Carrier::Quic => None,

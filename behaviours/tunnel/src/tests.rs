@@ -261,18 +261,35 @@ fn downloads_share_the_line_and_do_not_delay_a_shell() {
 
 #[test]
 fn window_follows_a_longer_and_a_slower_path() {
+    let ms = latency_after_changes(0);
+    assert!(ms < 100 + 70, "{ms} ms");
+}
+
+#[test]
+#[ignore = "slow"]
+fn window_follows_a_path_that_slows_down_at_any_moment() {
+    for pause_ms in (0..10_000).step_by(400) {
+        // After a measurement of the base, the rest of the window leaves at once.
+        let ms = latency_after_changes(pause_ms);
+        assert!(ms < 100 + 100, "{ms} ms after a pause of {pause_ms}");
+    }
+}
+
+/// A shell's latency beside a download, on a path that gets longer, and after `pause_ms` slower.
+fn latency_after_changes(pause_ms: u64) -> u128 {
     let (mut pair, wire, shell) = connected(Carrier::Tcp, 20);
     let download = pair.open(false);
-    pair.send(1, download, 60_000_000);
+    pair.send(1, download, 70_000_000);
     pair.run(2_000);
     pair.wire(wire).delay = Duration::from_millis(100);
     pair.run(8_000);
     let before = pair.received(0, download);
     pair.run(4_000);
     assert!(pair.received(0, download) - before > 9_000_000);
+    pair.run(pause_ms);
     pair.wire(wire).mbit_s = 4;
     pair.run(8_000);
-    assert!(latency(&mut pair, shell) < 100 + 70);
+    latency(&mut pair, shell)
 }
 
 fn send_datagram(pair: &mut Pair, id: u32) {

@@ -335,7 +335,7 @@ async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
         }
         Request::NetworkShow(_, reply) => reply.end(network::show(handle).await),
         Request::NetworkUpdate(params, reply) => reply.end(network::update(handle, params).await),
-        Request::NetworkMachines(query, reply) => reply.end(machines::list(handle, query).await),
+        Request::NetworkMachines(query, reply) => reply.end(machines::list(ctx, query).await),
         Request::NetworkAmend(params, reply) => reply.end(machines::amend(handle, params).await),
         Request::NodeFind(params, reply) => reply.end(machines::find(ctx, role, params).await),
         Request::NodeRunning(_, reply) => reply.end(overview.running(ctx).await),
@@ -348,7 +348,7 @@ async fn dispatch(state: &ServiceState, conn: &Arc<Conn>, request: Request) {
         }
         Request::AppRefresh(params, reply) => reply.end(refresh::refresh(ctx, &params.app).await),
         Request::CrowdShow(params, reply) => reply.end(crowd::show(ctx, &params.app).await),
-        Request::ReachShow(_, reply) => reply.ok(&reach::show(ctx)),
+        Request::ReachShow(_, reply) => reply.end(reach::show(ctx).await.map_err(Fault::from)),
         Request::ReachAllow(params, reply) => reply.end(reach::allow(ctx, params).await),
         Request::ReachRoute(params, reply) => reply.end(reach::route(ctx, conn, params).await),
         Request::ReachNames(params, reply) => reply.end(reach::names(ctx, params).await),

@@ -2,11 +2,12 @@
 
 use std::io::{self, Write};
 
+use opus_apps::{Audience, PeerName, RosterView};
 use opus_ipc::{
     client::Client,
     message::reach::{ReachAllow, RuleLine},
 };
-use opus_reach::{PortSet, parse_lan};
+use opus_reach::{PortSet, Rules, parse_lan};
 use serde_json::json;
 
 use super::{
@@ -93,32 +94,115 @@ async fn change(
     request.who = audience.to_string();
     let rules = client.call(&request).await?.rules;
 
-    for rule in rules
-        .iter()
-        .filter(|rule| request.remove && rule.lan == request.lan)
-    {
-        let others: opus_apps::Audience = rule.who.parse().unwrap_or(opus_apps::Audience::OWNER);
-        let mut machines = audience
-            .machines
-            .iter()
-            .filter(|_| others.machines.is_empty());
-        if let Some(&node) = machines.find(|&&node| others.includes(node, &population.view)) {
-            let (name, ports) = (opus_apps::PeerName(node), &rule.ports);
-            warn(&format!(
-                "{name} is in {others}, whose rule still allows: {ports}"
-            ));
+    if request.remove {
+        for warning in remaining_rights(&request, &audience, &rules, &population.view) {
+            warn(&warning);
         }
     }
     Ok(rules)
 }
 
+/// Describes the rules of groups that still admit the machines of a removal, at its places.
+fn remaining_rights(
+    removal: &ReachAllow,
+    audience: &Audience,
+    rules: &[RuleLine],
+    roster: &RosterView,
+) -> Vec<String> {
+    let place = |lan: Option<&str>| parse_lan(lan?).ok();
+    let (lan, has_ports) = (place(removal.lan.as_deref()), removal.ports.is_some());
+
+    let mut warnings = Vec::new();
+    for rule in rules {
+        let group: Audience = rule.who.parse().unwrap_or(Audience::OWNER);
+        let is_covered = Rules::removal_covers(lan, has_ports, place(rule.lan.as_deref()));
+        if !is_covered || !group.machines.is_empty() {
+            continue;
+        }
+
+        let there = rule.lan.as_ref().map_or_default(|lan| format!("{lan} "));
+        let machines = audience.machines.iter();
+        for &node in machines.filter(|&&node| group.includes(node, roster)) {
+            let (name, ports) = (PeerName(node), &rule.ports);
+            warnings.push(format!(
+                "{name} is in {group}, whose rule still allows: {there}{ports}"
+            ));
+        }
+    }
+    warnings
+}
+
 fn show_rules(to: &mut dyn Write, rules: &[RuleLine]) -> io::Result<()> {
     if rules.is_empty() {
-        return writeln!(to, "no port is open; to open one: opus-node allow WHO 22");
+        writeln!(
+            to,
+            "no rule opens a port; to add one: opus-node allow WHO 22"
+        )?;
+        return writeln!(to, "shares need no rule; to list them: opus-node shares");
     }
     let rows = rules.iter().map(|rule| {
         let place = rule.lan.as_deref().unwrap_or("this machine");
         vec![rule.who.clone(), place.to_owned(), rule.ports.clone()]
     });
     table(to, &["WHO", "WHERE", "PORTS"], rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use opus_core::NodeId;
+
+    use super::*;
+
+    const LAPTOP: NodeId = NodeId([1; 32]);
+
+    /// The rights of the laptop that `allow laptop WORDS --remove` reports.
+    fn remaining(words: &[&str]) -> Vec<String> {
+        let roster = RosterView {
+            groups: [("staff".to_owned(), [LAPTOP].into())].into(),
+            ..RosterView::default()
+        };
+        let rules = [
+            ("staff", None, "22"),
+            ("staff", Some("192.168.1.12/32"), "631"),
+            ("kiosks", None, "80"),
+        ];
+        let rules = rules.map(|(who, lan, ports)| RuleLine {
+            who: who.to_owned(),
+            lan: lan.map(str::to_owned),
+            ports: ports.to_owned(),
+        });
+        let args = AllowArgs {
+            who: None,
+            words: words.iter().map(|&word| word.to_owned()).collect(),
+            remove: true,
+        };
+        let laptop = Audience {
+            machines: [LAPTOP].into(),
+            ..Audience::OWNER
+        };
+
+        let start = format!(
+            "{} is in staff, whose rule still allows: ",
+            PeerName(LAPTOP)
+        );
+        let warnings = remaining_rights(&args.request().unwrap(), &laptop, &rules, &roster);
+        warnings
+            .iter()
+            .map(|line| line.replace(&start, ""))
+            .collect()
+    }
+
+    #[test]
+    fn removal_warns_of_a_groups_overlapping_lan() {
+        for lan in ["192.168.1.12", "192.168.1.12/32", "192.168.1.0/24"] {
+            assert_eq!(remaining(&[lan]), ["192.168.1.12/32 631"], "{lan}");
+        }
+        assert!(remaining(&["192.168.2.0/24"]).is_empty());
+    }
+
+    #[test]
+    fn only_a_full_removal_warns_of_all_places() {
+        assert_eq!(remaining(&[]), ["22", "192.168.1.12/32 631"]);
+        assert_eq!(remaining(&["22"]), ["22"]);
+    }
 }

@@ -422,7 +422,7 @@ fn show_machines<'a>(
             words::machine_path(machine, me).to_owned(),
             version.to_owned(),
             words::short_id(&machine.peer).to_owned(),
-            words::machine_host(machine),
+            machine.reach_name.as_deref().unwrap_or("-").to_owned(),
             machine.groups.join(","),
         ]
     });

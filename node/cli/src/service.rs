@@ -139,10 +139,16 @@ pub(super) fn uninstall_if_node(data_dir: &Path, pid: Option<u32>) -> Result<(),
 /// Lets systemd run the keeper of `reach on` for the node at `socket`, now and at each boot.
 pub(super) fn install_reach(socket: &Path) -> Result<(), Failure> {
     let program = this_program()?;
-    if !crate::sys::belongs_to_root(&program) {
-        let path = program.display();
-        let message = format!("another user could replace {path}, which would then run as root");
-        return Err(Failure::failed(message).help(format!("sudo install {path} /usr/local/bin")));
+    if let Some(part) = crate::sys::writable_by_others(&program) {
+        let (path, part) = (program.display(), part.display());
+        let message = format!("{path} would run as root, but another user may change {part}");
+        // Older installations of Debian let the group `staff` write to `/usr/local`.
+        let help = if program.starts_with("/usr") {
+            format!("sudo chown root {part} && sudo chmod go-w {part}")
+        } else {
+            format!("sudo install {path} /usr/local/bin")
+        };
+        return Err(Failure::failed(message).help(help));
     }
     let unit = systemd::reach_unit(&program, socket);
     let unit = unit.map_err(|error| Failure::failed(error.to_string()))?;

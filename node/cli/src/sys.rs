@@ -62,10 +62,17 @@ pub(crate) fn open_private(path: &Path) -> io::Result<fs::File> {
     options.write(true).create(true).mode(0o600).open(path)
 }
 
-/// Whether only root can replace this file.
-pub(crate) fn belongs_to_root(path: &Path) -> bool {
+/// The file, or the nearest directory above it, that a user other than root may change.
+pub(crate) fn writable_by_others(path: &Path) -> Option<&Path> {
+    let is_safe = |file: fs::Metadata| is_only_roots(file.uid(), file.mode());
     path.ancestors()
-        .all(|part| fs::metadata(part).is_ok_and(|it| it.uid() == 0))
+        .find(|part| !fs::metadata(part).is_ok_and(is_safe))
+}
+
+/// No group counts as root, because the group's bits also stand for the users of an ACL. A sticky
+/// bit does not help: once `/tmp` is cleaned, any user can create a file with the same name.
+const fn is_only_roots(uid: u32, mode: u32) -> bool {
+    uid == 0 && mode & 0o022 == 0
 }
 
 /// A number that tells this process's network from the others of the machine.
@@ -107,5 +114,40 @@ pub(crate) fn map_large_blocks() {
         libc::mallopt(libc::M_MMAP_THRESHOLD, 5 << 19);
         // The first call also fixes this one, and its default would trim after every burst.
         libc::mallopt(libc::M_TRIM_THRESHOLD, 8 << 20);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn write_bits_of_groups_and_sticky_directories_are_unsafe() {
+        for mode in [0o755, 0o700, 0o2755] {
+            assert!(is_only_roots(0, mode), "{mode:o}");
+            assert!(!is_only_roots(1_000, mode), "{mode:o}");
+        }
+        for mode in [0o775, 0o757, 0o2775, 0o1777] {
+            assert!(!is_only_roots(0, mode), "{mode:o}");
+        }
+    }
+
+    #[test]
+    fn names_the_nearest_part_that_others_may_change() {
+        let folder = tempfile::tempdir().unwrap();
+        let program = folder.path().join("program");
+        let set_mode = |path: &Path, mode| {
+            fs::set_permissions(path, opus_keys::sys::permissions(mode)).unwrap();
+        };
+        fs::write(&program, "").unwrap();
+        set_mode(folder.path(), 0o2775);
+
+        set_mode(&program, 0o775);
+        assert_eq!(writable_by_others(&program), Some(&*program));
+
+        set_mode(&program, 0o755);
+        let is_roots = fs::metadata(&program).unwrap().uid() == 0;
+        let expected = if is_roots { folder.path() } else { &program };
+        assert_eq!(writable_by_others(&program), Some(expected));
     }
 }

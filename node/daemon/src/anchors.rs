@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use libp2p::Multiaddr;
 use opus_config::state::{FileKind, Loaded, StateDir, StateError};
+use opus_core::Backoff;
 use opus_runtime::{Handle, Stopped};
 use opus_transport::net::addr::{Reach, is_relayed, peer_of, reach_of};
 use tokio::time::sleep;
@@ -17,9 +18,9 @@ const EARLIER_MAX: usize = 8;
 /// Time between two checks for a change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The pause after a write doubles up to this. A young node thus saves each change at once, and
-/// changing peers do not wear out a flash disk.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Pause after a write. A young node saves each change at once, and changing peers do not wear out
+/// a flash disk.
+const PAUSE: Backoff = Backoff::from_millis(250, 60_000);
 
 /// One address a line, each ending in `/p2p/ID`.
 const KIND: FileKind = FileKind {
@@ -54,7 +55,7 @@ impl Anchors {
         while let Ok(has_changed) = self.save(handle).await {
             if has_changed {
                 sleep(pause).await;
-                pause = (2 * pause).clamp(CHECK_INTERVAL / 4, PAUSE_MAX);
+                pause = PAUSE.after(pause);
             }
             sleep(CHECK_INTERVAL).await;
         }

@@ -38,8 +38,6 @@ use crate::GatewayGroups;
 const CACHE_MAX: usize = 4_096;
 /// Time after which a name is looked up again: it may have been deployed, pinned or retired.
 const CACHE_TTL: Duration = Duration::from_secs(1);
-/// Timeout for the first query of a service to find a replica.
-const FIRST_WAIT: Duration = Duration::from_secs(2);
 
 /// The services behind the names of a zone.
 #[derive(Debug)]
@@ -111,7 +109,7 @@ impl Names {
         if let Some(found) = &service {
             let before = self.last_lookup(app).and_then(|it| it.service);
             if before.is_none_or(|before| !Arc::ptr_eq(&before, found)) {
-                found.wait(FIRST_WAIT).await;
+                found.wait(Subscription::FIRST_WAIT).await;
             }
             let is_served = !found.watch().borrow().replicas.is_empty();
             // A service can have replicas even if this node lacks its spec.

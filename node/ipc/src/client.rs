@@ -34,7 +34,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use opus_core::Malformed;
+use opus_core::{Backoff, Malformed};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     time::Instant,
@@ -339,7 +339,7 @@ impl Client {
             }
             tracing::debug!(%error, ?pause, "reconnecting");
             tokio::time::sleep(pause.min(left)).await;
-            pause = (pause * 2).min(config.pause_max);
+            pause = Backoff::new(config.pause, config.pause_max).after(pause);
         }
     }
 }

@@ -46,7 +46,8 @@ impl HostId {
 }
 
 impl AddressBlock {
-    pub const DEFAULT: Self = Self(Ipv4Net::new_assert(Ipv4Addr::new(10, 119, 0, 0), 16));
+    /// The default of the setting `reach.block`.
+    pub const DEFAULT: &str = "10.119.0.0/16";
 
     pub fn new(net: Ipv4Net) -> Option<Self> {
         (net.prefix_len() == 16 && is_private(net)).then(|| Self(net.trunc()))
@@ -67,6 +68,12 @@ impl AddressBlock {
 
     pub fn mirror(self) -> Ipv4Addr {
         self.address(MIRROR)
+    }
+}
+
+impl Default for AddressBlock {
+    fn default() -> Self {
+        Self(Self::DEFAULT.parse().expect("the default is a block"))
     }
 }
 
@@ -130,9 +137,9 @@ mod tests {
     #[test]
     fn an_address_follows_from_the_id() {
         let slot = AddressBook::default().assign(HostId::Machine(NodeId([7; 32])), true);
-        let address = AddressBlock::DEFAULT.address(slot.unwrap());
+        let address = AddressBlock::default().address(slot.unwrap());
         assert_eq!(address.to_string(), "10.119.235.175");
-        assert_eq!(AddressBlock::DEFAULT.slot(address), slot);
+        assert_eq!(AddressBlock::default().slot(address), slot);
     }
 
     #[test]

@@ -34,6 +34,8 @@ pub struct HostDirectory {
     /// Without their zone. All bearers have the best rank that the name has.
     names: BTreeMap<String, (NameRank, BTreeSet<HostId>)>,
     services: BTreeMap<HostId, AppRef>,
+    /// The label of each machine's name, which may mean another host or none.
+    labels: BTreeMap<NodeId, String>,
 }
 
 /// The source of a name, best first.
@@ -62,7 +64,8 @@ impl HostDirectory {
                 host,
             );
             if let Some(label) = roster.machine_names.get(&node).and_then(|it| label_of(it)) {
-                directory.add(label, NameRank::Given, host);
+                directory.add(label.clone(), NameRank::Given, host);
+                directory.labels.insert(node, label);
             }
         }
         for service in services {
@@ -78,6 +81,14 @@ impl HostDirectory {
             return Some(HostId::Machine(node));
         }
         only(&self.names.get(&name.to_ascii_lowercase())?.1)
+    }
+
+    /// The best label that leads to `machine`. `None`: only its peer id does.
+    pub fn label(&self, machine: NodeId) -> Option<String> {
+        let given = self.labels.get(&machine).cloned();
+        let short = short_label(&PeerName(machine).to_string());
+        let mut labels = given.into_iter().chain([short]);
+        labels.find(|label| self.find(label) == Some(HostId::Machine(machine)))
     }
 
     /// `None`: a service that this node no longer knows.
@@ -230,6 +241,22 @@ mod tests {
         let peer = PeerName(NAS).to_string();
         for name in [short_label(&peer).to_uppercase(), peer] {
             assert_eq!(directory.find(&name), Some(HostId::Machine(NAS)));
+        }
+    }
+
+    #[test]
+    fn the_label_of_a_machine_always_leads_to_it() {
+        let short = short_label(&PeerName(NAS).to_string());
+        for (names, has_pin, expected) in [
+            (["My NAS", "other"], false, Some("my-nas")),
+            (["my nas", "My.NAS"], false, Some(&short[..])),
+            (["db", "other"], true, Some(&short[..])),
+            (["ノート", "other"], false, Some(&short[..])),
+            (["ノート", &short[..]], false, None),
+        ] {
+            let directory = directory(&roster(names), "db", has_pin);
+            assert_eq!(directory.label(NAS).as_deref(), expected, "{names:?}");
+            assert_eq!(directory.label(NodeId([9; 32])), None);
         }
     }
 

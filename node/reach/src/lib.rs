@@ -18,7 +18,6 @@ mod rules;
 mod translator;
 
 pub use ipnet::Ipv4Net;
-pub use opus_member::names::{label_of, short_label};
 
 pub use self::{
     addresses::{AddressBlock, AddressBook, HostId},

@@ -77,10 +77,7 @@ impl Rules {
         for who in words_of(who)? {
             let mut has_matched = false;
             for rule in rules.iter_mut().filter(|rule| rule.who == who) {
-                let is_meant = match (lan, rule.lan) {
-                    (None, place) => place.is_none() || ports.is_none(),
-                    (Some(lan), place) => place.is_some_and(|place| overlaps(lan, place)),
-                };
+                let is_meant = Self::removal_covers(lan, ports.is_some(), rule.lan);
                 if !is_meant || !rule.ports.remove(ports.unwrap_or(&all)) {
                     continue;
                 }
@@ -96,6 +93,14 @@ impl Rules {
 
         rules.retain(|rule| !rule.ports.is_empty());
         Self::bounded(rules)
+    }
+
+    /// Whether a removal for `lan`, with or without ports, concerns the rules for `place`.
+    pub fn removal_covers(lan: Option<Ipv4Net>, has_ports: bool, place: Option<Ipv4Net>) -> bool {
+        match lan {
+            None => place.is_none() || !has_ports,
+            Some(lan) => place.is_some_and(|place| overlaps(lan, place)),
+        }
     }
 
     /// Whether `node` may reach this machine, or `host` in its LAN. Without `port`, any will do.

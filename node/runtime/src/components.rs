@@ -18,7 +18,7 @@ use opus_transport::task::lock;
 use self::health::{Health, STABLE_AFTER};
 pub use self::logs::printable;
 pub use self::{
-    health::Backoff,
+    health::RestartDelays,
     logs::{Log, LogPage},
     replica::NodeReplica,
 };

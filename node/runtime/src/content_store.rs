@@ -99,7 +99,7 @@ async fn run(
                 .ask(move |core| core.content().survey(&uploaded))
                 .await
                 .ok()?;
-            let is_unconcerned = apps.values().all(|it| !it.is_followed);
+            let is_unconcerned = apps.values().all(|it| !it.role.is_followed());
             if is_unconcerned && store.copies.is_empty() && jobs.is_empty() {
                 next_poll = Instant::now() + IDLE_INTERVAL;
                 continue;
@@ -179,7 +179,7 @@ impl ContentStore {
                     components.log_or_new(app).push_remote(now, node, &lines);
                 }
             }
-            StoreJob::Machine(Event::Address(_)) => {}
+            StoreJob::Machine(Event::Address(_) | Event::Entries(..) | Event::Unanswered(..)) => {}
         }
     }
 
@@ -202,7 +202,7 @@ impl ContentStore {
             }
         }
         for (id, mut app) in apps {
-            if !app.is_followed && !self.copies.contains_key(&id) {
+            if !app.role.is_followed() && !self.copies.contains_key(&id) {
                 continue;
             }
             let run = self.handle.hosting().run_state(id);
@@ -216,7 +216,7 @@ impl ContentStore {
             unable.extend(app.terms.state.problem.is_some().then_some(id));
             let log = self.components.as_ref().and_then(|it| it.log(id));
             app.terms.state.lines = log.map_or(0, |it| *it.watch().borrow());
-            if app.is_followed || app.terms.is_watched {
+            if app.role.is_followed() || app.terms.is_watched {
                 followed.insert(id, app.terms);
             }
         }

@@ -5,11 +5,11 @@ use std::time::Duration;
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture};
 use opus_core::{NodeId, codec};
 use opus_site::gateways::GatewayReport;
-use opus_tunnel::PathAction;
 use tokio::time::timeout;
 
 use crate::{
-    Handle,
+    Handle, links,
+    paths::LinkProtocol,
     survey::{read, write},
 };
 
@@ -17,25 +17,16 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Reports that are read at once. Overflow: further ones wait, or are dropped.
 const INBOUND_MAX: usize = 64;
 
-/// Sends a report if `peer` is connected, and otherwise searches for it. Nothing is repeated.
+/// Sends a report, unless `peer` stays unreachable. Nothing is repeated.
 pub fn send(handle: &Handle, peer: NodeId, report: GatewayReport) -> BoxFuture<'_, ()> {
     let sending = async move {
-        let opening = handle.ask(move |core| {
-            let opening = core.paths().open_gateway_report(peer);
-            if opening.is_none() {
-                core.learn_addresses(peer);
-                core.paths().apply(peer, vec![PathAction::Search]);
-            }
-            opening
-        });
-        let mut stream = opening.await.ok()??.await.ok()?;
-        write(&mut stream, &codec::encode(&report)).await.ok()
+        let mut link = links::open(handle, peer, LinkProtocol::GatewayReport).await;
+        write(&mut link.stream, &codec::encode(&report)).await
     };
 
     async move {
         if timeout(REPORT_TIMEOUT, sending).await.is_err() {
-            // The peer may have restarted, and left a dead connection.
-            handle.order(move |core| drop(core.paths().apply(peer, vec![PathAction::Check])));
+            links::check(handle, peer);
         }
     }
     .boxed()

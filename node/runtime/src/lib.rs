@@ -14,6 +14,7 @@ pub mod gateway_reports;
 pub mod hosting;
 pub mod ledger;
 pub mod limits;
+pub mod links;
 pub mod permits;
 pub mod programs;
 mod runtime;

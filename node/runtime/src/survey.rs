@@ -34,7 +34,7 @@ use self::{
     limits::{KEEP_TIME, Patience, ReplyBudget, scope_of},
     wire::{MemberReport, ReportState, SurveyReply, SurveyRequest, SurveyScope},
 };
-use crate::runtime::Handle;
+use crate::{paths::LinkProtocol, runtime::Handle};
 
 mod limits;
 pub(crate) mod merge;
@@ -167,7 +167,9 @@ impl Surveys {
         let turns = self.turns_of(peer, request.1);
         let exchange = async {
             let _turn = turns.acquire().await;
-            let opening = self.handle.ask(move |core| core.paths().open_survey(peer));
+            let opening = self
+                .handle
+                .ask(move |core| core.paths().open_link(peer, LinkProtocol::Survey));
             let (_, opening) = opening.await.ok()??;
             let mut stream = opening.await.ok()?;
             write(&mut stream, &codec::encode(&request)).await.ok()?;

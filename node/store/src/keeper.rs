@@ -7,10 +7,10 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
 };
 
 use futures::FutureExt;
+use opus_core::Backoff;
 use opus_ipc::message::Fault;
 use tokio::{sync::watch, time::timeout};
 
@@ -23,8 +23,7 @@ use crate::{
 };
 
 /// Pauses before a failed copy starts again. Each start reads the whole file.
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(500);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(16);
+const RETRY_DELAY: Backoff = Backoff::from_millis(500, 16_000);
 
 /// The task of one copy.
 pub(crate) struct Keeper {
@@ -146,7 +145,7 @@ impl KeeperTask {
     }
 
     async fn keep_running(&mut self) {
-        let mut delay = RETRY_DELAY_MIN;
+        let mut delay = RETRY_DELAY.min;
         loop {
             let started_at = self.env.now();
             let Err(error) = self.run_once().await else {
@@ -155,14 +154,14 @@ impl KeeperTask {
             self.report(self.explain(&error).await);
 
             let is_planned = error.kind() == io::ErrorKind::Interrupted;
-            if is_planned || self.env.now().saturating_sub(started_at) > 4 * RETRY_DELAY_MAX {
-                delay = RETRY_DELAY_MIN;
+            if is_planned || self.env.now().saturating_sub(started_at) > 4 * RETRY_DELAY.max {
+                delay = RETRY_DELAY.min;
             }
             let stopped = self.is_wanted.wait_for(|is_wanted| !is_wanted);
             if timeout(delay, stopped).await.is_ok() {
                 return;
             }
-            delay = (2 * delay).min(RETRY_DELAY_MAX);
+            delay = RETRY_DELAY.after(delay);
         }
     }
 

@@ -66,21 +66,21 @@ fn lines_delay_packets() {
 }
 
 #[test]
-#[ignore = "needs routers; measures time"]
+#[ignore = "needs routers; only waits"]
 fn homes_connect_directly_through_common_routers() {
-    passes("direct");
+    passes_beside_others("direct");
 }
 
 #[test]
-#[ignore = "needs routers; measures time"]
+#[ignore = "needs routers; only waits"]
 fn homes_exchange_files_through_routers_with_random_ports() {
-    passes("random-ports");
+    passes_beside_others("random-ports");
 }
 
 #[test]
-#[ignore = "needs routers; measures time"]
+#[ignore = "needs routers; only waits"]
 fn homes_exchange_keys_and_sealed_files_through_a_helper() {
-    passes("sealed");
+    passes_beside_others("sealed");
 }
 
 #[test]
@@ -102,15 +102,15 @@ fn status_reports_whether_strangers_can_dial() {
 }
 
 #[test]
-#[ignore = "needs routers; measures time"]
+#[ignore = "needs routers; only waits"]
 fn gateways_reach_a_replica_at_home() {
-    passes("gateway");
+    passes_beside_others("gateway");
 }
 
 #[test]
-#[ignore = "needs routers; measures time"]
+#[ignore = "needs routers; only waits"]
 fn nodes_recover_from_a_new_address() {
-    passes("new-address");
+    passes_beside_others("new-address");
 }
 
 #[test]
@@ -129,6 +129,12 @@ fn children_miss_no_frame_when_their_parent_stops_carrying() {
 #[ignore = "needs routers; measures time"]
 fn source_measures_its_line_and_feeds_one_child() {
     passes("weak-source");
+}
+
+#[test]
+#[ignore = "needs routers; measures time"]
+fn closed_port_of_a_machine_is_refused_within_a_round_trip() {
+    passes("name-refusal");
 }
 
 #[test]
@@ -156,33 +162,33 @@ fn download_limit_holds_over_quic() {
 }
 
 #[test]
-#[ignore = "needs routers; measures time"]
+#[ignore = "needs routers; only waits"]
 fn month_is_never_exceeded_and_survives_a_crash() {
-    passes("month");
+    passes_beside_others("month");
 }
 
 #[test]
-#[ignore = "needs routers; measures time"]
+#[ignore = "needs routers; only waits"]
 fn receiver_stays_within_its_month() {
-    passes("month-receiver");
+    passes_beside_others("month-receiver");
 }
 
 #[test]
-#[ignore = "needs routers; measures time"]
+#[ignore = "needs routers; only waits"]
 fn status_tells_own_bytes_from_carried_ones() {
-    passes("accounts");
+    passes_beside_others("accounts");
 }
 
 #[test]
-#[ignore = "needs routers; measures time"]
+#[ignore = "needs routers; only waits"]
 fn download_survives_a_lost_relay_and_a_new_address() {
-    passes("relay-lost");
+    passes_beside_others("relay-lost");
 }
 
 #[test]
-#[ignore = "needs routers; measures time"]
+#[ignore = "needs routers; only waits"]
 fn connection_moves_from_its_relay_to_a_direct_path() {
-    passes("to-direct");
+    passes_beside_others("to-direct");
 }
 
 #[test]
@@ -234,9 +240,9 @@ fn conference_survives_a_weak_line_a_crash_and_an_outage() {
 }
 
 #[test]
-#[ignore = "needs routers, ssh, /usr/sbin/sshd; measures time"]
+#[ignore = "needs routers, ssh, /usr/sbin/sshd; only waits"]
 fn ssh_survives_an_outage() {
-    passes("ssh-short");
+    passes_beside_others("ssh-short");
 }
 
 #[test]
@@ -252,7 +258,8 @@ fn the_guide_moves_an_office_from_a_vpn() {
 }
 
 #[test]
-#[ignore = "needs routers, chromium, dig, git, ping, pg_ctlcluster, rsync, /usr/sbin/sshd"]
+#[ignore = "needs routers, chromium, curl, dig, git, ping, pg_ctlcluster, rsync, setpriv, ssh, \
+            /usr/sbin/sshd, /usr/sbin/unbound"]
 fn everyday_programs_work_by_name() {
     passes_beside_others("name-programs");
 }
@@ -282,9 +289,9 @@ fn homes_bypass_bad_paths_and_return() {
 }
 
 #[test]
-#[ignore = "needs routers; measures time"]
+#[ignore = "needs routers; only waits"]
 fn default_settings_carry_twenty_homes() {
-    passes("town-small");
+    passes_beside_others("town-small");
 }
 
 #[test]

@@ -159,6 +159,8 @@ cases! {
         "the same between routers with random ports";
     "name-ports", 10, machines::guards::ports,
         "only allowed ports answer by name, failures are true, and `reach off` leaves no trace";
+    "name-refusal", 1, machines::guards::refusal,
+        "a forbidden or closed port is refused within a round trip and 50 ms";
     "name-office", 5, machines::guards::vpn,
         "the guide moves an office from a VPN; its LAN lends no rights, and a removal cuts";
     "name-programs", 60, machines::programs::everyday,
@@ -195,6 +197,8 @@ cases! {
         "streams and connections between homes bypass dead, lossy and slow paths, and return";
     "detour-public", 90, detours::public,
         "the same between public nodes";
+    "detour-tcp", 1, detours::over_tcp,
+        "without UDP, a stream of 1 MB/s bypasses a path that loses 10 %";
     "stream-new-address", 5, detours::new_address,
         "a stream between homes resumes after either router's new address";
     "neighbour", 30, neighbour::neighbour,

@@ -35,6 +35,22 @@ fn slow_path_is_left_for_the_best_circuit_until_it_recovers() {
 }
 
 #[test]
+fn closed_detour_is_replaced_by_another_circuit_without_the_slow_path() {
+    let (mut pair, direct, id) = with_neighbours();
+    pair.wire(direct).delay = Duration::from_millis(200);
+    let first = pair.connect(Carrier::Circuit, 10, 40);
+    until_via(&mut pair, Via::Relay);
+
+    pair.connect(Carrier::Circuit, 10, 50);
+    pair.disconnect(first);
+    for _ in 0..50 {
+        assert!(latency(&mut pair, id) < 120);
+        assert_eq!(pair.ends[0].paths.via(), Via::Relay);
+        pair.run(100);
+    }
+}
+
+#[test]
 fn loss_in_either_direction_justifies_a_longer_circuit() {
     for end in 0..2 {
         let (mut pair, ..) = with_neighbours();

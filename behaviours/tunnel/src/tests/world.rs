@@ -9,6 +9,7 @@ use std::{
 };
 
 use opus_core::{OverlayId, Rng, Seed, Time};
+use opus_net::{AccessLine, LineShape};
 use opus_site::routes::Target;
 use rand::RngExt;
 
@@ -47,7 +48,7 @@ pub(super) struct TestWire {
     pub(super) mbit_s: u64,
     pub(super) delay: Duration,
     pub(super) is_silent: bool,
-    free_at: [Time; 2],
+    lines: [AccessLine; 2],
 }
 
 /// A substream. Each queue holds the bytes on their way to that end.
@@ -97,7 +98,7 @@ impl Pair {
             mbit_s,
             delay: Duration::from_millis(delay_ms),
             is_silent: false,
-            free_at: [Time::ZERO; 2],
+            lines: [0, 1].map(|end| AccessLine::new(LineShape::default(), Seed::new(end))),
         };
         self.wires.insert(self.last_wire, wire);
         self.last_wire
@@ -281,10 +282,10 @@ impl Pair {
                 let size = self
                     .rng
                     .random_range(HEADER..=HEADER + bytes.len().min(9_000));
+                let line = &mut wire.lines[from];
+                line.shape = LineShape::kbit_per_s(1_000 * wire.mbit_s).unbounded();
                 for packet in bytes.chunks(size) {
-                    let time = Duration::from_micros(8 * packet.len() as u64 / wire.mbit_s);
-                    wire.free_at[from] = wire.free_at[from].max(self.now) + time;
-                    let arrival = wire.free_at[from] + wire.delay;
+                    let arrival = line.send(self.now, packet.len()).unwrap() + wire.delay;
                     pipe.queues[1 - from].push_back((arrival, packet.to_vec()));
                 }
             }

@@ -222,14 +222,6 @@ pub fn machine_name(machine: &MachineLine) -> String {
     }
 }
 
-/// The name under which programs reach a machine.
-pub fn machine_host(machine: &MachineLine) -> String {
-    let name = machine.name.as_deref();
-    let label = name.filter(|_| machine.is_current() && !machine.name_shared);
-    let label = label.and_then(opus_reach::label_of);
-    label.unwrap_or_else(|| opus_reach::short_label(&machine.peer)) + opus_reach::ZONES[0]
-}
-
 /// `online`, `last seen 3 hours ago`, or why it is no member.
 pub fn presence(machine: &MachineLine, now_s: u64) -> String {
     match (machine.state.as_str(), machine.last_seen) {

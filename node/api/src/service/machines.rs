@@ -31,7 +31,8 @@ const SPREAD_TIMEOUT: Duration = Duration::from_secs(3);
 /// The nodes that an error names.
 const EXAMPLES_MAX: usize = 8;
 
-pub(super) async fn list(handle: &Handle, query: MachinesQuery) -> Result<MachineList, Fault> {
+pub(super) async fn list(ctx: &ServiceCtx, query: MachinesQuery) -> Result<MachineList, Fault> {
+    let handle = &ctx.handle;
     let gatekeeper = network::closed(handle)?.clone();
     let after = query.after.as_deref().map(parse_peer).transpose()?;
     if query.call {
@@ -55,6 +56,12 @@ pub(super) async fn list(handle: &Handle, query: MachinesQuery) -> Result<Machin
         .machines
         .get(PAGE_MAX - 1)
         .map(|last| last.peer.clone());
+
+    let directory = ctx.tunnels.host_directory().await?;
+    for line in &mut list.machines {
+        let label = directory.label(parse_peer(&line.peer)?);
+        line.reach_name = label.map(|label| label + opus_reach::ZONES[0]);
+    }
     Ok(list)
 }
 

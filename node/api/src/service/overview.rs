@@ -71,7 +71,7 @@ impl OverviewCache {
 
         self.complete(ctx, &mut overview.apps).await;
         overview.running = running::summarise(ctx, &overview.apps);
-        overview.reach = super::reach::show(ctx);
+        overview.reach = super::reach::show(ctx).await?;
         Ok(overview)
     }
 

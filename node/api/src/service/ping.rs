@@ -12,9 +12,11 @@ use opus_ipc::message::{
     survey::{NodePing, Pinged},
 };
 use opus_member::names::{ID_LETTERS_MIN, ID_PREFIX};
-use opus_runtime::{Core, Handle, Stopped, paths::SurveyPath};
-use opus_swarm::streams::DIRECT_WAIT;
-use opus_tunnel::{Carrier, PathAction};
+use opus_runtime::{
+    Core, Handle, Stopped, links,
+    paths::{LinkPath, LinkProtocol},
+};
+use opus_tunnel::Carrier;
 use tokio::time::{sleep, timeout};
 
 use super::{ctx::ServiceCtx, machines, network};
@@ -23,9 +25,8 @@ use super::{ctx::ServiceCtx, machines, network};
 pub(super) const PINGS_MAX: usize = 16;
 const SAMPLES: usize = 3;
 const WAIT_MS_MAX: u64 = 60_000;
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Time after which a connection is suspect, and another one is dialled.
-const SAMPLE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Hole punching succeeds within this time, or fails.
+const PUNCH_WAIT: Duration = Duration::from_millis(1_500);
 
 pub(super) async fn ping(ctx: &ServiceCtx, role: Role, params: NodePing) -> Result<Pinged, Fault> {
     let handle = &ctx.handle;
@@ -53,7 +54,7 @@ pub(super) async fn ping(ctx: &ServiceCtx, role: Role, params: NodePing) -> Resu
         return Err(Fault::new(Code::Busy, msg).retry_ms(1_000));
     };
     let wait = Duration::from_millis(params.wait_ms.min(WAIT_MS_MAX));
-    let Ok(measured) = timeout(wait, measure(handle, node, DIRECT_WAIT.min(wait / 2))).await else {
+    let Ok(measured) = timeout(wait, measure(handle, node, PUNCH_WAIT.min(wait / 2))).await else {
         let (cause, fix) = handle.ask(move |core| explain_silence(core, node)).await?;
         let fault = Fault::new(Code::Deadline, format!("no reply within {wait:?}: {cause}"));
         return Err(fault.help(fix));
@@ -102,43 +103,25 @@ async fn measure(
     handle: &Handle,
     node: NodeId,
     punch_wait: Duration,
-) -> Result<(SurveyPath, Vec<f64>), Stopped> {
+) -> Result<(LinkPath, Vec<f64>), Stopped> {
     let mut trips_ms = Vec::new();
     let mut last_path = None;
-    let mut has_dialled = false;
+    let mut has_dialled = !handle
+        .ask(move |core| core.paths().is_connected(node))
+        .await?;
     loop {
-        let Some((path, trip)) = sample(handle, node).await? else {
-            let search = handle.ask(move |core| {
-                core.learn_addresses(node);
-                core.paths().apply(node, vec![PathAction::Search]);
-            });
-            search.await?;
-            has_dialled = true;
-            sleep(POLL_INTERVAL).await;
-            continue;
-        };
+        let links::OpenLink {
+            path, round_trip, ..
+        } = links::open(handle, node, LinkProtocol::Survey).await;
         if std::mem::take(&mut has_dialled) && path.carrier == Carrier::Circuit {
             sleep(punch_wait).await;
         }
         if last_path.replace(path) != Some(path) {
             trips_ms.clear();
         }
-        trips_ms.push(trip.as_micros() as f64 / 1e3);
+        trips_ms.push(round_trip.as_micros() as f64 / 1e3);
         if trips_ms.len() == SAMPLES {
             return Ok((path, trips_ms));
         }
     }
-}
-
-/// One round trip on the best connection. `None` without a connection that answers.
-async fn sample(handle: &Handle, node: NodeId) -> Result<Option<(SurveyPath, Duration)>, Stopped> {
-    let opening = handle.ask(move |core| (core.now(), core.paths().open_survey(node)));
-    let (start, Some((path, opening))) = opening.await? else {
-        return Ok(None);
-    };
-    let Ok(Ok(_stream)) = timeout(SAMPLE_TIMEOUT, opening).await else {
-        handle.order(move |core| drop(core.paths().apply(node, vec![PathAction::Check])));
-        return Ok(None);
-    };
-    Ok(Some((path, handle.clock().now().since(start))))
 }

@@ -1,6 +1,6 @@
 //! The methods of the feature `reach`, and tunnels whose `app` is a host.
 
-use std::{io, net::SocketAddr, time::Duration};
+use std::{io, net::SocketAddr};
 
 use opus_apps::{AppRef, Audience, PeerName};
 use opus_core::NodeId;
@@ -15,29 +15,31 @@ use opus_ipc::{
     serve::{Conn, TunnelReply},
     tunnel::descriptor,
 };
-use opus_member::names::ID_LETTERS;
+use opus_member::names::{ID_LETTERS, short_label};
 use opus_reach::{
-    HostDirectory, Ipv4Net, LanError, LanRoute, PortSet, RuleError, ZONES, label_of, parse_lan,
-    short_label,
+    HostDirectory, Ipv4Net, LanError, LanRoute, PortSet, RuleError, ZONES, parse_lan,
 };
 use opus_runtime::{
+    Stopped,
     permits::PermitScope,
     sys::device::DeviceFile,
     tunnel::{Destination, HostFailure, HostRequest, Reached, Tunnels, Unreached},
 };
-use tokio::{io::AsyncReadExt, time::timeout};
+use tokio::io::AsyncReadExt;
 
 use super::{ctx::ServiceCtx, machines, network::require_not_expelled};
 
 /// Hosts in one reply, which then stays within the limits of a message.
 const PAGE_MAX: usize = 500;
-/// Time for the program to pass the device after the reply.
-const DESCRIPTOR_TIMEOUT: Duration = Duration::from_secs(5);
 
 const NO_FIRST_PORT: &str = "a machine has no first port; name one, as in -:22 or 2222:22";
 
-pub(super) fn show(ctx: &ServiceCtx) -> ReachView {
-    let tunnels = &ctx.tunnels;
+pub(super) async fn show(ctx: &ServiceCtx) -> Result<ReachView, Stopped> {
+    let (tunnels, me) = (&ctx.tunnels, ctx.handle.me());
+    // In an open network, the address also puts this machine into the directory.
+    let address = tunnels.own_address();
+    let label = tunnels.host_directory().await?.label(me);
+
     let (rules, lans) = (tunnels.rules(), tunnels.lans());
     let rules = rules.all().iter().map(|rule| RuleLine {
         who: rule.who.to_string(),
@@ -49,14 +51,14 @@ pub(super) fn show(ctx: &ServiceCtx) -> ReachView {
         via: PeerName(route.via).to_string(),
         local: route.local.to_string(),
     });
-    ReachView {
+    Ok(ReachView {
         on: tunnels.has_device(),
         block: tunnels.block().net().to_string(),
-        address: tunnels.own_address().to_string(),
-        name: label(ctx, ctx.handle.me()) + ZONES[0],
+        address: address.to_string(),
+        name: label.unwrap_or_else(|| PeerName(me).to_string()) + ZONES[0],
         rules: rules.collect(),
         lans: lans.collect(),
-    }
+    })
 }
 
 pub(super) async fn allow(ctx: &ServiceCtx, params: ReachAllow) -> Result<ReachView, Fault> {
@@ -100,7 +102,7 @@ pub(super) async fn allow(ctx: &ServiceCtx, params: ReachAllow) -> Result<ReachV
             RuleError::TooMany => Fault::new(Code::Quota, error.to_string()),
             RuleError::Owner | RuleError::Within(_) => invalid(error),
         })?;
-    Ok(show(ctx))
+    Ok(show(ctx).await?)
 }
 
 pub(super) async fn route(
@@ -145,7 +147,7 @@ pub(super) async fn route(
             "opus-node reach".to_owned()
         })
     })?;
-    Ok(show(ctx))
+    Ok(show(ctx).await?)
 }
 
 pub(super) async fn names(ctx: &ServiceCtx, params: ReachNames) -> Result<HostPage, Fault> {
@@ -180,7 +182,10 @@ pub(super) async fn find(ctx: &ServiceCtx, params: ReachFind) -> Result<FoundHos
     };
 
     let (machine, service) = match resolve(ctx, &host).await? {
-        Destination::Named(named) => (named.machine.map(|it| machine_name(ctx, it)), named.service),
+        Destination::Named(named) => match named.machine {
+            Some(node) => (Some(machine_name(ctx, node).await?), named.service),
+            None => (None, named.service),
+        },
         Destination::Lan { .. } => (Some(host), None),
     };
     let host = match (machine, service, ports) {
@@ -204,7 +209,10 @@ async fn machine_of(ctx: &ServiceCtx, name: &str) -> Result<Option<String>, Faul
         let own = HostDirectory::service_of(core.site().roster(), machine);
         meant.is_none_or(|row| Some(&row.app.app) == own.as_ref())
     });
-    Ok(is_free.await?.then(|| machine_name(ctx, machine)))
+    if !is_free.await? {
+        return Ok(None);
+    }
+    Ok(Some(machine_name(ctx, machine).await?))
 }
 
 /// Serves the device that the program passes, until that program closes its connection.
@@ -212,8 +220,12 @@ pub(super) async fn attach(ctx: &ServiceCtx, reply: TunnelReply) {
     if ctx.tunnels.has_device() {
         return reply.err(Fault::new(Code::Busy, "this node has a device already"));
     }
+    let view = match show(ctx).await {
+        Ok(view) => view,
+        Err(stopped) => return reply.err(stopped.into()),
+    };
     let opened = TunnelOpened {
-        app: show(ctx).name,
+        app: view.name,
         node: PeerName(ctx.handle.me()).to_string(),
     };
     let program = reply.accept(&opened).await;
@@ -222,7 +234,7 @@ pub(super) async fn attach(ctx: &ServiceCtx, reply: TunnelReply) {
     };
 
     let served = async {
-        let passed = timeout(DESCRIPTOR_TIMEOUT, descriptor::receive(&control)).await??;
+        let passed = descriptor::receive_from_program(&control).await?;
         let file = DeviceFile::new(passed.ok_or(io::ErrorKind::NotFound)?)?;
         ctx.tunnels.run_device(file, control.read_u8()).await
     };
@@ -276,16 +288,11 @@ async fn resolve(ctx: &ServiceCtx, host: &str) -> Result<Destination, Fault> {
 }
 
 /// A name that no other machine can take over.
-fn machine_name(ctx: &ServiceCtx, node: NodeId) -> String {
-    format!("{}.{}{}", label(ctx, node), PeerName(node), ZONES[0])
-}
-
-fn label(ctx: &ServiceCtx, node: NodeId) -> String {
-    let roster = ctx.handle.roster().borrow().clone();
-    let name = roster.machine_names.get(&node);
-    let is_guest = node != ctx.handle.me() && roster.guests.contains(&ctx.handle.me());
-    let label = name.filter(|_| !is_guest).and_then(|name| label_of(name));
-    label.unwrap_or_else(|| short_label(&PeerName(node).to_string()))
+async fn machine_name(ctx: &ServiceCtx, node: NodeId) -> Result<String, Stopped> {
+    let peer = PeerName(node).to_string();
+    let label = ctx.tunnels.host_directory().await?.label(node);
+    let label = label.unwrap_or_else(|| short_label(&peer));
+    Ok(format!("{label}.{peer}{}", ZONES[0]))
 }
 
 fn invalid(cause: impl std::fmt::Display) -> Fault {

@@ -31,8 +31,6 @@ mod tunnel;
 
 /// Default number of replicas in a reply.
 const NODES: usize = 3;
-/// Maximum wait of a service's first client for its replicas to become known.
-const FIRST_WAIT: Duration = Duration::from_secs(2);
 /// Validity of a reply. After that, other replicas may be closer or less loaded.
 const VALID: Duration = Duration::from_secs(5);
 /// Minimum interval between the items of a watch, which batches simultaneous changes.
@@ -43,7 +41,7 @@ const WATCH_COUNT_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn resolve(ctx: &ServiceCtx, params: RouteResolve) -> Result<Resolved, Fault> {
     let (service, client) = subscribe_visible(ctx, &params).await?;
     if service.watch().borrow().replicas.is_empty() {
-        service.wait(FIRST_WAIT).await;
+        service.wait(Subscription::FIRST_WAIT).await;
     }
     let drawn = service.ask(wanted(params.n), Some(client));
     if drawn.is_empty() {
@@ -59,7 +57,7 @@ pub(super) async fn watch(ctx: &ServiceCtx, params: RouteResolve, sink: Sink<Res
         Err(fault) => return sink.err(fault),
     };
     if ensure_known(ctx, &service).await.is_err() {
-        service.wait(FIRST_WAIT).await;
+        service.wait(Subscription::FIRST_WAIT).await;
         if let Err(fault) = ensure_known(ctx, &service).await {
             return sink.err(fault);
         }

@@ -42,10 +42,17 @@ struct Keeper<R> {
     /// Called when the names work. From then on, no failure ends the keeper.
     report: Option<R>,
     address: Option<Ipv4Addr>,
+    /// The node's last report, which also holds while the node is stopped.
+    wanted: Option<WantedRoutes>,
     routes: Vec<Route>,
     /// The revision of the names in `/etc/hosts`.
     revision: Option<u64>,
     last_warning: Option<String>,
+}
+
+struct WantedRoutes {
+    block: Ipv4Net,
+    lans: Vec<Ipv4Net>,
 }
 
 /// Runs until a signal, and then leaves no trace.
@@ -62,6 +69,7 @@ pub(super) async fn run(
         },
         report: Some(report),
         address: None,
+        wanted: None,
         routes: Vec::new(),
         revision: None,
         last_warning: None,
@@ -116,7 +124,10 @@ impl<R: FnOnce(&ReachView) -> io::Result<()>> Keeper<R> {
                 .inspect(|&address| abort_connections(address));
             match served {
                 Err(failure) if self.report.is_some() => return failure,
-                served => self.warn_of(served),
+                served => {
+                    let routed = self.revise_routes(None).await;
+                    self.warn_of(routed.and(served));
+                }
             }
             sleep(RETRY_INTERVAL).await;
         }
@@ -164,20 +175,10 @@ impl<R: FnOnce(&ReachView) -> io::Result<()>> Keeper<R> {
     }
 
     async fn update(&mut self, client: &Client, block: Ipv4Net, index: u32) -> Result<(), Failure> {
-        let (view, subnets) = (client.reach().await?, local_subnets());
-        let lans = view
-            .lans
-            .iter()
-            .filter_map(|lan| parse_lan(&lan.local).ok());
-        // A laptop may have moved into that LAN, or into one like it.
-        let lans =
-            lans.filter(|&lan| is_private(lan) && !subnets.iter().any(|&it| overlaps(it, lan)));
-        let routes = lans.flat_map(|lan| [(lan, Some(index)), (lan, None)]);
-        let routes: Vec<Route> = routes.chain([(block, None)]).collect();
-        if routes != self.routes {
-            device::set_routes(&routes).await.map_err(no_device)?;
-            self.routes = routes;
-        }
+        let lans = client.reach().await?.lans.into_iter();
+        let lans = lans.filter_map(|lan| parse_lan(&lan.local).ok()).collect();
+        self.wanted = Some(WantedRoutes { block, lans });
+        self.revise_routes(Some(index)).await?;
 
         // Tools such as cloud-init replace the whole file.
         let has_block = std::fs::read(hosts_file::PATH).is_ok_and(|it| hosts_file::has_block(&it));
@@ -192,6 +193,33 @@ impl<R: FnOnce(&ReachView) -> io::Result<()>> Keeper<R> {
             self.revision = Some(list.revision);
         }
         Ok(())
+    }
+
+    async fn revise_routes(&mut self, index: Option<u32>) -> Result<(), Failure> {
+        let wanted = self.wanted.as_ref();
+        let routes = wanted.map_or_default(|wanted| wanted.routes(&local_subnets(), index));
+        if routes != self.routes {
+            device::set_routes(&routes).await.map_err(no_device)?;
+            self.routes = routes;
+        }
+        Ok(())
+    }
+}
+
+impl WantedRoutes {
+    /// The routes of a machine in `subnets`. `index`: that of the device, while the node runs.
+    fn routes(&self, subnets: &[Ipv4Net], index: Option<u32>) -> Vec<Route> {
+        let mut routes = Vec::new();
+        for &lan in &self.lans {
+            // A laptop may have moved into that LAN, or into one like it.
+            if is_private(lan) && !subnets.iter().any(|&own| overlaps(own, lan)) {
+                routes.extend(index.map(|index| (lan, Some(index))));
+                routes.push((lan, None));
+            }
+        }
+        // Without this one, the names in `/etc/hosts` could lead to strangers.
+        routes.push((self.block, None));
+        routes
     }
 }
 
@@ -225,4 +253,34 @@ async fn write_hosts(block: &str) -> Result<(), Failure> {
 fn no_device(error: io::Error) -> Failure {
     Failure::failed(format!("cannot set up the device: {error}"))
         .help("a container needs /dev/net/tun and NET_ADMIN; `opus-node proxy` needs neither")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lan_yields_to_a_local_subnet_also_without_a_node() {
+        let net = |text: &str| text.parse::<Ipv4Net>().unwrap();
+        let (block, lan) = (net("10.119.0.0/16"), net("192.168.1.0/24"));
+        let wanted = WantedRoutes {
+            block,
+            lans: vec![lan, net("8.8.8.0/24")],
+        };
+
+        let home = [net("192.168.2.7/24")];
+        let closed = [(lan, None), (block, None)];
+        assert_eq!(wanted.routes(&home, None), closed);
+        assert_eq!(
+            wanted.routes(&home, Some(3)),
+            [(lan, Some(3)), closed[0], closed[1]]
+        );
+
+        for index in [None, Some(3)] {
+            assert_eq!(
+                wanted.routes(&[net("192.168.2.7/16")], index),
+                [(block, None)]
+            );
+        }
+    }
 }

@@ -182,7 +182,8 @@ keys! {
     NAMES_RATE: u32 = plain("names.rate", Count(0, 1_000_000)).or("100"),
         "DNS responses per second for each address block; 0 is no limit";
     REACH_BLOCK: AddressBlock =
-        custom("reach.block", PrivateBlock, |it| private_block(it.as_str()?)).or("10.119.0.0/16"),
+        custom("reach.block", PrivateBlock, |it| private_block(it.as_str()?))
+            .or(AddressBlock::DEFAULT),
         "addresses that `reach on` gives to machines and services";
     GATEWAY: Vec<Gate> = list("gateway", Gates).or("[]").live(),
         "where clients reach services through this node: kv=0.0.0.0:8080, web=https://example.org";

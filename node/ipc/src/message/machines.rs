@@ -51,6 +51,9 @@ pub struct MachineLine {
     pub name_shared: bool,
     /// Without a name: the host name that the machine states, which nobody has confirmed.
     pub host: Option<String>,
+    /// The name under which programs at this node reach it, such as `nas.opus`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reach_name: Option<String>,
     /// Whether it has answered the latest roll call.
     pub online: bool,
     /// Its latest sign of life, unless it is online.

@@ -160,7 +160,7 @@ pub struct PeerLine {
     /// Smoothed round trip, ms.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub rtt_ms: Option<f64>,
-    /// Fraction of recent packets to it that were lost, 0 to 1. Known only over QUIC.
+    /// Fraction of recent packets to it that were lost, 0 to 1. For TCP, this needs Linux.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "maybe_num")]
     pub loss: Option<f64>,
     /// Its software version.

@@ -8,16 +8,19 @@ use std::{
     io::{self, IoSlice, IoSliceMut},
     mem::MaybeUninit,
     os::fd::{BorrowedFd, OwnedFd},
+    time::Duration,
 };
 
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
-use tokio::{io::Interest, net::UnixStream};
+use tokio::{io::Interest, net::UnixStream, time::timeout};
 
 /// Size of the control message for one descriptor, bytes.
 const SPACE: usize = rustix::cmsg_space!(ScmRights(1));
+/// Time for a program to send its byte after the reply.
+const PROGRAM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends one byte, with `descriptor` if there is one.
 pub async fn send(over: &UnixStream, descriptor: Option<BorrowedFd<'_>>) -> io::Result<()> {
@@ -36,6 +39,11 @@ pub async fn send(over: &UnixStream, descriptor: Option<BorrowedFd<'_>>) -> io::
         Ok(())
     };
     over.async_io(Interest::WRITABLE, send).await
+}
+
+/// Like [`receive`], for the node, which must not wait forever for a program.
+pub async fn receive_from_program(over: &UnixStream) -> io::Result<Option<OwnedFd>> {
+    timeout(PROGRAM_TIMEOUT, receive(over)).await?
 }
 
 /// Receives one byte and its descriptor, which is missing if this process has too many open files.

@@ -297,6 +297,7 @@ fn damaged_frames_between_any_calls_break_no_promise() {
             input.extend([rng.random(), u8::try_from(frame.len()).unwrap()]);
             input.extend(frame);
         }
-        fuzz(&input);
+        assert!(fuzz(&input), "no frame of seed {seed} had an effect");
     }
+    assert!(!fuzz(&[0; 600]), "an empty frame had an effect");
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use opus_core::Time;
+use opus_core::{Backoff, Time};
 
 /// Maximum time that a component may run without an attachment.
 const UNATTACHED_MAX: Duration = Duration::from_secs(30);
@@ -10,11 +10,11 @@ const UNATTACHED_MAX: Duration = Duration::from_secs(30);
 /// Missed report periods after which a component counts as unresponsive.
 const PERIODS_MAX: u32 = 3;
 
-/// Minimum and maximum delay before a restart.
-const DELAYS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(60)];
+/// Delay before a restart.
+const DELAY: Backoff = Backoff::from_secs(1, 60);
 
 /// A process that has run for this long is no longer failing.
-pub(super) const STABLE_AFTER: Duration = DELAYS[1];
+pub(super) const STABLE_AFTER: Duration = DELAY.max;
 
 /// Liveness of a running component.
 #[derive(Clone, Copy, Debug)]
@@ -60,23 +60,22 @@ impl Health {
 
 /// Restart delays. Each is twice the previous one, and a long run resets them.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Backoff {
+pub struct RestartDelays {
     last: Duration,
 }
 
-impl Backoff {
+impl RestartDelays {
     /// Raises the next delay to the maximum.
     pub fn escalate(&mut self) {
-        self.last = DELAYS[1];
+        self.last = DELAY.max;
     }
 
     /// Returns the delay after a process that ran for `lived`.
     pub fn next(&mut self, lived: Duration) -> Duration {
-        let [first, longest] = DELAYS;
-        if lived >= longest {
+        if lived >= STABLE_AFTER {
             self.last = Duration::ZERO;
         }
-        self.last = (self.last * 2).clamp(first, longest);
+        self.last = DELAY.after(self.last);
         self.last
     }
 }
@@ -113,7 +112,7 @@ mod tests {
 
     #[test]
     fn backoff_doubles_and_resets_after_a_long_run() {
-        let mut backoff = Backoff::default();
+        let mut backoff = RestartDelays::default();
         let short = Duration::from_millis(1);
         let pauses = [(); 8].map(|()| backoff.next(short).as_secs());
         assert_eq!(pauses, [1, 2, 4, 8, 16, 32, 60, 60]);

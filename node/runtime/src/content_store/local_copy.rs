@@ -223,7 +223,7 @@ impl LocalCopy {
         let mut facts = CopyFacts {
             now,
             is_new_spec: self.version != app.version,
-            duty: app.duty,
+            duty: app.role.duty(),
             is_origin: app.terms.duty == HolderDuty::Origin,
             upload_until: self.upload.until,
         };
@@ -232,7 +232,7 @@ impl LocalCopy {
         self.review_choice(&facts, app, run);
 
         let mut inventory = None;
-        self.progress.begin_poll(&facts, app.is_complete);
+        self.progress.begin_poll(&facts, app.role.is_complete());
         while let Some(command) = self.progress.poll_command(&facts) {
             match command {
                 DiskCommand::ClaimUpload => {
@@ -268,7 +268,7 @@ impl LocalCopy {
 
     /// The entry for the runner.
     pub(super) fn held(&self, app: &HostedApp) -> Option<Held> {
-        let release = self.choice.chosen().filter(|_| app.must_attach)?;
+        let release = self.choice.chosen().filter(|_| app.role.must_attach())?;
         let before = self.durable.before(release);
         let earlier = app.content.fallbacks().filter(|&listed| {
             listed != release
@@ -288,7 +288,7 @@ impl LocalCopy {
     fn is_fallback(&self, app: &HostedApp) -> bool {
         let mut listed = app.content.fallbacks();
         self.is_uploaded
-            && app.may_keep_upload
+            && app.role.may_keep_upload()
             && listed.any(|release| Some(Digest(release.manifest)) == self.durable.complete())
     }
 
@@ -328,8 +328,11 @@ impl LocalCopy {
 
     fn offer(&mut self, now: Time, app: &HostedApp, run: &RunState) {
         self.sweep(now, app, run);
-        self.choice
-            .offer(app.content.current, self.progress.is_whole(), app.is_urgent);
+        self.choice.offer(
+            app.content.current,
+            self.progress.is_whole(),
+            app.role.is_urgent(app.terms.is_site),
+        );
 
         // A runner that has prepared an earlier release keeps it by itself.
         if run.serving.is_none() && run.failure.is_some() {
@@ -379,7 +382,7 @@ impl LocalCopy {
             }
             self.sweep(now, app, run);
             if release.kind == ContentKind::Wasm
-                && app.must_attach
+                && app.role.must_attach()
                 && !self.dir.compiled(manifest).exists()
             {
                 needed += CopyRoom::for_machine_code(release.bytes);
@@ -426,7 +429,7 @@ impl LocalCopy {
     fn settle_promise(&mut self, app: &HostedApp, run: &RunState) {
         let has_result =
             run.result(app.terms.manifest).is_some() || self.choice.rejection().is_some();
-        let awaits_runner = app.must_attach && !has_result;
+        let awaits_runner = app.role.must_attach() && !has_result;
         self.room.settle(self.progress.is_whole(), awaits_runner);
     }
 

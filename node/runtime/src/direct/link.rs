@@ -8,7 +8,6 @@ use std::{
 
 use bytes::BytesMut;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, io::BufReader};
-use libp2p::Stream;
 use opus_core::{Contact, NodeId};
 use opus_transport::traffic::{Payload, SendReason};
 use tokio::{
@@ -21,17 +20,18 @@ use super::{
     outgoing::SharedOutgoing,
     wire::{Ack, DirectFrame},
 };
-use crate::runtime::Handle;
+use crate::{
+    links::{self, OpenLink},
+    paths::LinkProtocol,
+    runtime::Handle,
+};
 
-/// Timeout for opening a substream. A circuit is tried after 1.5 s.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(4);
-/// Failed attempts after which sends to the node fail. The second one can use the addresses that
-/// the first one looked up.
-const ATTEMPTS: u32 = 2;
+/// Time without a substream after which sends to the node fail. A lookup and a dial fit in.
+const OPEN_PATIENCE: Duration = Duration::from_secs(8);
 /// Pause before the next substream, and poll interval while frames are unacknowledged.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Pause before asking a node again that could not be used.
-const FAILURE_DELAY: Duration = Duration::from_secs(3);
+/// Interval between two looks for expired frames.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(3);
 /// A substream is replaced after this time without a reply. The link ends if it is unused as long.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -165,7 +165,7 @@ impl LinkTask {
     /// Expires frames, and returns once the link has neither frames nor users.
     async fn end_when_unused(&self) {
         loop {
-            sleep(FAILURE_DELAY).await;
+            sleep(EXPIRY_INTERVAL).await;
             let mut users = self.link.users();
             let has_frames = self.has_frames();
             if !has_frames && users.count == 0 && users.used_at.elapsed() >= SILENCE_TIMEOUT {
@@ -216,13 +216,9 @@ impl LinkTask {
 
     async fn carry_remote(&self) {
         loop {
-            let stream = match self.open().await {
-                Ok(stream) => stream,
-                Err(state) => {
-                    self.link.state.send_replace(state);
-                    sleep(FAILURE_DELAY).await;
-                    continue;
-                }
+            let Some(OpenLink { stream, path, .. }) = self.open().await else {
+                self.link.state.send_replace(LinkState::Unreachable);
+                continue;
             };
             self.link.state.send_replace(LinkState::Open);
             self.outgoing.lock().rewind(self.link.node);
@@ -230,8 +226,12 @@ impl LinkTask {
             let error = tokio::select! {
                 Err(error) = self.read_acks(reader) => error,
                 Err(error) = self.write_frames(writer) => error,
+                () = links::until_better(&self.handle, self.link.node, path) => continue,
             };
             tracing::debug!(node = ?self.link.node, %error, "direct substream ended");
+            if self.has_frames() {
+                links::check(&self.handle, self.link.node);
+            }
             sleep(RETRY_DELAY).await;
             // A node whose programs have left must not be dialled again.
             while !self.has_frames() {
@@ -240,19 +240,14 @@ impl LinkTask {
         }
     }
 
-    /// Opens a substream. Errors: the new state of the link.
-    async fn open(&self) -> Result<Stream, LinkState> {
-        for _ in 0..ATTEMPTS {
-            let contact = self.link.users().contact.clone();
-            let opening = self.handle.ask(move |core| core.open_direct(&contact));
-            let opening = opening.await.map_err(|_| LinkState::Unreachable)?;
-            match timeout(OPEN_TIMEOUT, opening).await {
-                Ok(Ok(stream)) => return Ok(stream),
-                Ok(Err(_)) => sleep(RETRY_DELAY).await,
-                Err(_) => {}
-            }
-        }
-        Err(LinkState::Unreachable)
+    async fn open(&self) -> Option<OpenLink> {
+        let contact = self.link.users().contact.clone();
+        self.handle.order(move |core| {
+            core.learn_hint(&contact);
+        });
+
+        let opening = links::open(&self.handle, self.link.node, LinkProtocol::Direct);
+        timeout(OPEN_PATIENCE, opening).await.ok()
     }
 
     async fn write_frames(&self, mut writer: impl AsyncWrite + Unpin) -> io::Result<()> {

@@ -16,6 +16,7 @@ use opus_transport::net::{
     addr::{self, Policy, Reach, ip_of, is_global, is_relayed, own_subnets, reach_of},
     datagrams::Datagrams,
 };
+use tokio::sync::watch;
 
 pub use self::reachability::Reachability;
 use self::{
@@ -52,6 +53,8 @@ pub(super) struct Addresses {
     checked_at: Option<Time>,
     /// Whether the owner's policy and limits allow new circuits for others.
     relays_circuits: bool,
+    /// The public addresses according to the latest verdict.
+    proven: watch::Sender<Option<Vec<Multiaddr>>>,
 }
 
 impl Addresses {
@@ -65,6 +68,7 @@ impl Addresses {
             detours: DetourReservations::default(),
             checked_at: None,
             relays_circuits: true,
+            proven: watch::Sender::default(),
         }
     }
 
@@ -84,6 +88,7 @@ impl Addresses {
         }
         self.apply_reachability(ctx);
         self.poll_circuits(ctx);
+        self.publish_proven(ctx);
         let now = ctx.now();
         ctx.behaviour().links.twins.tick(now);
     }
@@ -203,6 +208,11 @@ impl Addresses {
         }
     }
 
+    pub(super) fn on_connected(&mut self, ctx: &mut RuntimeCtx) {
+        self.circuits.on_connected(ctx.now());
+        self.refresh_seclusion(ctx);
+    }
+
     /// Tracks whether any peer has a public address. If one has, private addresses in hints
     /// probably belong to other networks.
     pub(super) fn refresh_seclusion(&mut self, ctx: &mut RuntimeCtx) {
@@ -218,6 +228,7 @@ impl Addresses {
     pub(super) fn refresh_hint(&mut self, ctx: &mut RuntimeCtx) {
         let addresses = self.advertised_addresses(ctx);
         self.is_relayed = !self.circuits.addresses(ctx).is_empty();
+        self.publish_proven(ctx);
         let provider = ctx.prices.in_force.provider.as_deref();
         let hints = opus_probe::Command::Hints(topology::hints(&addresses, provider));
         ctx.behaviour().opus.probe.command(hints);
@@ -233,6 +244,7 @@ impl Addresses {
 
     pub(super) fn restore_reach(&mut self, ctx: &mut RuntimeCtx, addresses: Vec<Multiaddr>) {
         let now = ctx.now();
+        self.circuits.was_private = addresses.is_empty();
         self.reach.restore(now, addresses);
         self.poll(ctx);
     }
@@ -255,7 +267,21 @@ impl Addresses {
         addresses
     }
 
-    pub(super) fn proven_addresses(&self, ctx: &RuntimeCtx) -> Option<Vec<Multiaddr>> {
+    pub(super) fn watch_proven(&self) -> watch::Receiver<Option<Vec<Multiaddr>>> {
+        self.proven.subscribe()
+    }
+
+    fn publish_proven(&self, ctx: &RuntimeCtx) {
+        // A router drops the tests without a reply, so a verdict against this node takes a minute.
+        let presumed = (self.is_relayed && self.proven.borrow().is_none()).then(Vec::new);
+        let proven = self.proven_addresses(ctx).or(presumed);
+
+        if proven.is_some() && *self.proven.borrow() != proven {
+            self.proven.send_replace(proven);
+        }
+    }
+
+    fn proven_addresses(&self, ctx: &RuntimeCtx) -> Option<Vec<Multiaddr>> {
         let is_public = self.reach.is_public(ctx.clock.now())?;
         let external = ctx.swarm.external_addresses();
         let proven = external.filter(|at| is_public && !is_relayed(at));
@@ -385,7 +411,7 @@ impl Addresses {
             return;
         }
         let now = ctx.now();
-        if self.circuits.expire(ctx, now) {
+        if self.circuits.expire(ctx) {
             self.refresh_hint(ctx);
         }
         // Many peers have no IPv6.

@@ -1,28 +1,22 @@
 //! Connects the machine that spreads hosted content with the content store.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use opus_apps::{Content, ContentKind, PermitRole, Precedence};
 use opus_core::{Contact, OverlayId};
 use opus_dicast::{Scope, aggregate::KeyId};
-use opus_fetch::{Command, Digest, Event, HolderDuty, HolderState, Holding, HostingTerms, Spread};
+use opus_fetch::{
+    Command, Digest, Event, Headroom, HolderState, HostingFacts, HostingRole, HostingTerms, Spread,
+};
 use opus_site::{AppRow, Restraint};
+use opus_stack::MachineCommand;
 use opus_transport::traffic::{Payload, SendReason};
 
 use super::ctx::RuntimeCtx;
 use crate::hosting::StoreJob;
 
-/// Mean interval between the first reports of two spares, if all nodes are willing.
-const REPORT_SPACING: Duration = Duration::from_millis(10);
-/// Upper limit of the time that these reports take together.
-const REPORT_SPREAD_MAX: Duration = Duration::from_secs(60);
-
 /// A hosted application, as the event loop sees it.
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub(crate) struct HostedApp {
     pub(crate) name: String,
     pub(crate) version: Precedence,
@@ -30,18 +24,7 @@ pub(crate) struct HostedApp {
     pub(crate) permit: Option<Vec<u8>>,
     /// The terms for the machine, without the store's part.
     pub(crate) terms: HostingTerms,
-    /// This node's duty, with the root's choice. `None`: it must not hold the content.
-    pub(crate) duty: Option<HolderDuty>,
-    /// Whether the machine must follow it. A root keeps the roster even after its own duty.
-    pub(crate) is_followed: bool,
-    /// Whether the node must offer itself to clients.
-    pub(crate) must_attach: bool,
-    /// Whether all pieces of the last inventory are on disk.
-    pub(crate) is_complete: bool,
-    /// Whether a replica must serve before its copy is whole.
-    pub(crate) is_urgent: bool,
-    /// Whether an earlier upload may stay on disk, although the owner has since used another node.
-    pub(crate) may_keep_upload: bool,
+    pub(crate) role: HostingRole,
 }
 
 /// The event loop's operations on hosted content.
@@ -91,6 +74,16 @@ impl ContentControl<'_> {
         self.0.behaviour().opus.spread.command(command);
     }
 
+    /// Passes this node's entry in the replica list of a site to the machine.
+    pub(super) fn set_entry(&mut self, app: OverlayId, entry: Option<Vec<u8>>, is_urgent: bool) {
+        let entry = entry.map(Into::into);
+        self.command(Command::Entry {
+            app,
+            entry,
+            is_urgent,
+        });
+    }
+
     pub(super) fn on_event(&mut self, event: opus_swarm::Event<Event>) {
         let (Some(event), Some(jobs)) = (
             self.0.unwrap_adapted("content", event),
@@ -101,6 +94,22 @@ impl ContentControl<'_> {
         tracing::debug!(target: "opus_fetch", event = ?super::trace::Name(&event), "content event");
         if let Event::Address(contact) = &event {
             self.0.prepare_dial(contact);
+        } else if let Event::Entries(overlay, entries) = event {
+            let entries = entries
+                .into_iter()
+                .map(|(node, entry)| (node, entry.into()))
+                .collect();
+            self.0
+                .command(MachineCommand::Site(opus_site::Command::Entries {
+                    overlay,
+                    entries,
+                }));
+        } else if let Event::Unanswered(overlay, root) = event {
+            self.0
+                .command(MachineCommand::Site(opus_site::Command::Unanswered {
+                    overlay,
+                    root,
+                }));
         } else if let Event::Read(to, piece, _) = event
             && jobs.capacity() < jobs.max_capacity() / 2
         {
@@ -116,30 +125,20 @@ impl ContentControl<'_> {
         let ctx = &*self.0;
         let spec = &row.app.spec;
         let content = spec.content.as_deref()?;
-        let holding = self.machine().holding(row.app.overlay);
-        let assigned = holding.map_or(HolderDuty::Spare, Holding::duty);
-        let is_willing = ctx.will_host(row.app);
-        // Any owner can name any node, so the content must also have been uploaded here.
-        let is_origin = content.node.0 == ctx.me && uploaded.contains(&row.app.overlay);
-        let is_banned = ctx
-            .programs
-            .as_ref()
-            .is_some_and(|it| it.banned.contains(&row.app.overlay));
-        let may_hold = (is_origin || is_willing) && !is_banned && spec.may_be_hosted_by(ctx.me);
-        let has_capacity = match ctx.site().restraint() {
-            Restraint::None => true,
-            Restraint::NoNewWork => assigned == HolderDuty::Copy,
-            Restraint::Shed => false,
+        let facts = HostingFacts {
+            consent: ctx.consent(row.app),
+            clearance: ctx.clearance(spec),
+            headroom: match ctx.site().restraint() {
+                Restraint::None => Headroom::Ample,
+                Restraint::NoNewWork => Headroom::Used,
+                Restraint::Shed => Headroom::Exceeded,
+            },
+            is_origin: content.node.0 == ctx.me && uploaded.contains(&row.app.overlay),
+            has_lease: ctx.trader().tenants().any(|it| it.0.app == row.app.overlay),
+            is_root: row.root.is_some_and(|root| root.id == ctx.me),
         };
-        let duty = if may_hold && is_origin {
-            HolderDuty::Origin
-        } else if may_hold && ctx.trader().tenants().any(|it| it.0.app == row.app.overlay) {
-            HolderDuty::Lease
-        } else if is_willing && has_capacity {
-            HolderDuty::Spare
-        } else {
-            HolderDuty::Watcher
-        };
+        let role = self.machine().role(ctx.now(), row.app.overlay, facts);
+
         let hosts = content
             .hosts
             .iter()
@@ -154,33 +153,20 @@ impl ContentControl<'_> {
             guests: ctx.site().roster().guests.clone(),
             root: row.root.cloned(),
             epoch: row.epoch,
-            duty,
+            duty: role.own_duty(),
             has_content: false,
             is_watched: false,
             is_site: content.current.kind == ContentKind::Site,
-            report_spread: (REPORT_SPACING
-                * nodes.map_or(0, |it| it.count.try_into().unwrap_or(u32::MAX)))
-            .min(REPORT_SPREAD_MAX),
+            nodes: nodes.map_or(0, |view| view.count),
             state: HolderState::default(),
         };
-        let is_relieved =
-            is_origin && !is_willing && holding.is_some_and(|it| it.is_relieved(ctx.now()));
         Some(HostedApp {
             name: row.app.app.to_string(),
             version: row.app.precedence(),
             content: content.clone(),
             permit: content.permit_of(ctx.me).map(|it| it.permit.clone()),
             terms,
-            // The operator's policy arrives a moment after the start.
-            duty: (may_hold || ctx.programs.is_none() && !spec.retired).then_some(assigned),
-            is_followed: duty != HolderDuty::Watcher
-                || !spec.retired && row.root.is_some_and(|it| it.id == ctx.me),
-            must_attach: may_hold && assigned < HolderDuty::Spare && !is_relieved,
-            may_keep_upload: !is_banned && !spec.retired && !spec.revoked.contains(&ctx.me),
-            is_complete: holding.is_some_and(Holding::is_complete),
-            is_urgent: duty == HolderDuty::Lease
-                && content.current.kind == ContentKind::Site
-                && holding.is_some_and(Holding::is_in_service),
+            role,
         })
     }
 }

@@ -82,11 +82,8 @@ impl RuntimeCtx {
 
     /// Whether the direct path to `peer` loses more packets than repairs cope with.
     pub(super) fn is_lossy(&self, peer: PeerId) -> bool {
-        self.guard
-            .traffic()
-            .quic_paths()
-            .towards(peer)
-            .is_some_and(|path| path.needs_detour)
+        let path = self.guard.traffic().path_towards(self.now(), peer);
+        path.is_some_and(|path| path.needs_detour)
     }
 
     pub(super) fn now(&self) -> Time {

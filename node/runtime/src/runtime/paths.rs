@@ -1,4 +1,4 @@
-//! The connections, substreams and dials that tunnels request ([`opus_tunnel::Paths`]).
+//! The connections, substreams and dials that [`opus_tunnel::Paths`] and [`PeerPath`] request.
 //!
 //! These dials ignore the address book's backoff and overlap each other, because a dial that began
 //! during an outage may not notice its end for ten seconds.
@@ -22,17 +22,19 @@ use opus_swarm::{
     streams::{self, Inbound, Requested},
 };
 use opus_transport::net::addr::{ip_of, is_relayed, relay_of, twin_of, without_peer};
-use opus_tunnel::{Carrier, Connection, PathAction, PathOutlook, Slot};
+use opus_tunnel::{Carrier, Connection, PathAction, PathOutlook, PeerPath, Slot};
 
+pub use self::needs::{LinkPath, LinkProtocol};
 use super::{addresses::Addresses, bootstrap::innermost, ctx::RuntimeCtx};
 
+mod needs;
 mod quality;
 
 /// Minimum interval between two dials of one kind to one peer.
 const DIAL_INTERVAL: Duration = Duration::from_secs(2);
 /// The same for lookups in Kademlia, and the lifetime of all entries.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
-/// Dials of all tunnels per second, and at once. They leave two thirds of the pending dials free.
+/// Dials of all searches per second, and at once. They leave two thirds of the pending dials free.
 const DIALS_PER_S: u32 = 3;
 const DIALS_BURST: u32 = 12;
 /// Relays through which a peer is dialled: its own, and then others, to which it may have moved.
@@ -47,6 +49,8 @@ const REPORT_TIME: Duration = Duration::from_secs(60);
 pub(super) struct Redials {
     /// A few entries for each tunnel without a path.
     last: BTreeMap<(PeerId, RedialStep), Time>,
+    /// Bounded by the hosts of stores, the members of groups, the gateways, plans and pings.
+    needed: BTreeMap<NodeId, PeerPath>,
     dials: Bucket,
     /// The last peer to which a relay has denied a circuit.
     relay_full: Option<(PeerId, Time)>,
@@ -77,17 +81,11 @@ pub(crate) struct PathView {
     pub(crate) outlook: PathOutlook,
 }
 
-/// The connection of a survey's substream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SurveyPath {
-    pub carrier: Carrier,
-    pub relay: Option<PeerId>,
-}
-
 impl Redials {
     pub(super) fn new() -> Self {
         Self {
             last: BTreeMap::new(),
+            needed: BTreeMap::new(),
             dials: Bucket::new(DIALS_PER_S, DIALS_BURST),
             relay_full: None,
         }
@@ -128,6 +126,7 @@ impl Redials {
 
     pub(super) fn expire(&mut self, now: Time) {
         self.last.retain(|_, at| now.since(*at) < LOOKUP_INTERVAL);
+        self.needed.retain(|_, path| !path.is_unused(now));
         self.relay_full
             .take_if(|(_, at)| now.since(*at) >= REPORT_TIME);
     }
@@ -184,31 +183,9 @@ impl PathControl<'_> {
         self.ctx.behaviour().opus.gateways.inbound()
     }
 
-    /// Opens the substream for a gateway's report on the best connection.
-    pub(crate) fn open_gateway_report(&mut self, peer: NodeId) -> Option<Requested> {
-        let (best, _) = self.streams().connections(peer).next()?;
-        Some(self.ctx.behaviour().opus.gateways.open_on(peer, best))
-    }
-
-    /// Opens the substream of a survey on the best connection.
-    pub fn open_survey(&mut self, peer: NodeId) -> Option<(SurveyPath, Requested)> {
-        let (best, end) = self.streams().connections(peer).next()?;
-        let relay = relay_at(end);
-        let carrier = self.carrier_of(peer, end);
-        let opening = self.ctx.behaviour().opus.survey.open_on(peer, best);
-        Some((SurveyPath { carrier, relay }, opening))
-    }
-
     /// Takes the receiver of other nodes' links to the stores; `None` after the first call.
     pub(crate) fn take_store_links(&mut self) -> Option<Inbound> {
         self.ctx.behaviour().opus.state.inbound()
-    }
-
-    /// Opens a link to the stores of `peer` on the best connection.
-    pub(crate) fn open_store_link(&mut self, peer: NodeId) -> Option<(Carrier, Requested)> {
-        let (best, end) = self.streams().connections(peer).next()?;
-        let carrier = self.carrier_of(peer, end);
-        Some((carrier, self.ctx.behaviour().opus.state.open_on(peer, best)))
     }
 
     /// Closes the dead connections to `peer`, and to the relays that lead to it.
@@ -220,7 +197,7 @@ impl PathControl<'_> {
     }
 
     /// Carries out `actions`, and returns the substreams that are opening.
-    pub fn apply(
+    pub(crate) fn apply(
         &mut self,
         peer: NodeId,
         actions: Vec<PathAction<ConnectionId>>,
@@ -285,12 +262,16 @@ impl PathControl<'_> {
         ))
     }
 
+    pub fn is_connected(&self, peer: NodeId) -> bool {
+        self.streams().connections(peer).next().is_some()
+    }
+
     pub(crate) fn is_direct(&self, peer: NodeId) -> bool {
         self.streams().reaches(peer)
     }
 
     /// Dials `peer` in all ways that are due, and looks it up.
-    pub(crate) fn search(&mut self, peer: NodeId) {
+    fn search(&mut self, peer: NodeId) {
         self.dial_peer(peer);
         for (relay, circuit) in self.relays_of(peer) {
             if !self.ctx.peers.has(&relay) {
@@ -392,7 +373,7 @@ impl PathControl<'_> {
             opts = opts.override_role();
         }
         if let Err(error) = self.ctx.swarm.dial(opts.build()) {
-            tracing::debug!(%peer, %error, "failed to dial for a tunnel");
+            tracing::debug!(%peer, %error, "failed to dial a needed peer");
         }
     }
 

@@ -26,7 +26,7 @@ pub struct PeerRow {
     pub relayed: bool,
     /// Round trip in milliseconds, if known.
     pub rtt_ms: Option<f64>,
-    /// Fraction of recent packets to it that were lost. Only QUIC tells.
+    /// Fraction of recent packets to it that were lost, if the transport tells.
     pub loss: Option<f64>,
     /// The version that it reports.
     pub version: String,
@@ -58,8 +58,10 @@ pub(super) struct ConnectedPeer {
     pub(super) ping_min: Option<Duration>,
     pub(super) upgrade: QuicUpgrade,
     pub(super) version: String,
-    /// Whether it has another network or wire, and so is disconnected once it `has_our_identify`.
-    pub(super) is_foreign: bool,
+    /// When it is disconnected at the latest, because it has another network or wire.
+    pub(super) leaves_at: Option<Time>,
+    /// Whether it has another network, and so is disconnected once it `has_our_identify`.
+    pub(super) has_other_network: bool,
     pub(super) has_our_identify: bool,
     /// Whether identify named dicast among its protocols.
     pub(super) supports_dicast: bool,
@@ -222,6 +224,13 @@ impl PeerTable {
         });
         let unlisted = ends.filter(|(peer, _, address)| !lists.may_keep(*peer, address));
         unlisted.map(|(_, id, _)| id).collect()
+    }
+
+    /// Peers of another network or wire whose time is up.
+    pub(super) fn leaving(&self, now: Time) -> Vec<PeerId> {
+        let is_due = |state: &ConnectedPeer| state.leaves_at.is_some_and(|at| at <= now);
+        let due = self.peers.iter().filter(|(_, state)| is_due(state));
+        due.map(|(peer, _)| *peer).collect()
     }
 
     /// Peers that support dicast.

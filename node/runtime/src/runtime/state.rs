@@ -108,11 +108,19 @@ impl Core {
     }
 
     /// Copies the addresses that the machines have for `node` into the address book.
-    pub fn learn_addresses(&mut self, node: NodeId) {
+    pub(crate) fn learn_addresses(&mut self, node: NodeId) {
         let contacts: Vec<_> = self.contacts().filter(|it| it.id == node).collect();
         for contact in &contacts {
             self.ctx.learn_hint(contact);
         }
+    }
+
+    /// Seeks a path to `peer`, or a better one. Repeat it while that is wanted.
+    pub(crate) fn need(&mut self, peer: NodeId) {
+        if !self.paths().is_connected(peer) {
+            self.learn_addresses(peer);
+        }
+        self.paths().need(peer);
     }
 
     /// The recent payload of an application, in and out, bit/s.
@@ -140,6 +148,9 @@ impl Core {
         self.health.poll(&self.ctx, self.is_public());
         self.limits.account(&self.ctx);
         self.redials.expire(self.ctx.now());
+        for peer in self.ctx.peers.leaving(self.ctx.now()) {
+            self.disconnect(peer);
+        }
         self.paths().upgrade_to_quic();
         self.paths().report_to_plans();
         self.poll_relay();

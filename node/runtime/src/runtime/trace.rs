@@ -46,6 +46,7 @@ pub(super) fn site_event(event: &SiteEvent) {
         SiteEvent::Attached { .. }
         | SiteEvent::Replicas { .. }
         | SiteEvent::ReplicaPage { .. }
+        | SiteEvent::Entry { .. }
         | SiteEvent::Overlay(_)
         | SiteEvent::Relay(_)
         | SiteEvent::Help(_)

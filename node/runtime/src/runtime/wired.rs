@@ -1,8 +1,9 @@
 //! The daemon as the wiring of [`opus_stack`] sees it.
 
 use libp2p::PeerId;
-use opus_apps::App;
+use opus_apps::{App, Spec};
 use opus_core::{Contact, OverlayId, Time};
+use opus_fetch::{Clearance, Consent, HostingFacts};
 use opus_relay::{FlowId, FlowStats, Forward};
 use opus_site::{Traffic, routes::NodeAddresses};
 use opus_stack::{
@@ -19,14 +20,34 @@ use super::{
 
 impl RuntimeCtx {
     /// Whether the operator lets this node hold the application's content.
-    pub(super) fn will_host(&self, app: &App) -> bool {
+    pub(super) fn consent(&self, app: &App) -> Consent {
         let (Some(programs), Some(content)) = (&self.programs, &app.spec.content) else {
-            return false;
+            return Consent::Unknown;
         };
         let is_own = self.site().is_own(app.signed.owner());
-        programs.hosts(app.overlay, content.current.kind, is_own)
-            && !app.spec.retired
+
+        if programs.banned.contains(&app.overlay) {
+            Consent::Banned
+        } else if programs.hosts(app.overlay, content.current.kind, is_own)
             && !self.site().is_guest()
+        {
+            Consent::Willing
+        } else {
+            Consent::Unwilling
+        }
+    }
+
+    /// Whether the spec lets this node hold its content.
+    pub(super) fn clearance(&self, spec: &Spec) -> Clearance {
+        if spec.retired {
+            Clearance::Retired
+        } else if spec.revoked.contains(&self.me) {
+            Clearance::Revoked
+        } else if spec.may_be_hosted_by(self.me) {
+            Clearance::Cleared
+        } else {
+            Clearance::Unlisted
+        }
     }
 }
 
@@ -101,8 +122,7 @@ impl WiredNode for RuntimeCtx {
         if self.site().is_guest() {
             return false;
         } else if app.spec.content.is_some() {
-            return self.will_host(app)
-                && app.spec.may_be_hosted_by(self.me)
+            return HostingFacts::may_lease(self.consent(app), self.clearance(&app.spec))
                 && !self.hosting.is_unable(app.overlay);
         }
         self.programs.as_ref().is_none_or(|it| {

@@ -85,7 +85,7 @@ pub(super) async fn serve(handle: Handle, stores: Arc<Stores>) {
 /// Whether `peer` has no connection. The swarm reports a closed one just after its substreams.
 async fn is_gone(handle: &Handle, peer: NodeId) -> bool {
     sleep(CLOSE_TIME).await;
-    let is_gone = handle.ask(move |core| core.paths().view(peer).connections.is_empty());
+    let is_gone = handle.ask(move |core| !core.paths().is_connected(peer));
     is_gone.await == Ok(true)
 }
 

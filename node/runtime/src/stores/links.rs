@@ -1,13 +1,11 @@
 //! This node's requests to the stores of others: one substream for each peer and lane.
 //!
-//! A link uses the best connection, and searches for one as a tunnel does. It leaves a circuit for
-//! a direct connection, and ends when it is unused.
+//! A link leaves a circuit for a direct connection, and ends when it is unused.
 
 use std::{collections::BTreeMap, io, pin::pin, sync::Mutex, time::Duration};
 
 use bytes::Bytes;
 use futures::{AsyncReadExt, FutureExt, StreamExt, future::BoxFuture, io::BufReader, stream};
-use libp2p::Stream;
 use opus_core::NodeId;
 use opus_store::{LinkError, StoreLane};
 use opus_transport::task::{lock, spawn};
@@ -18,7 +16,11 @@ use tokio::{
 };
 
 use super::frames::{self, Frame, Header};
-use crate::runtime::Handle;
+use crate::{
+    links::{self, OpenLink},
+    paths::LinkProtocol,
+    runtime::Handle,
+};
 
 /// Requests that wait for a link, and those without a reply. Overflow: a new one is not sent.
 const REQUESTS_MAX: usize = 1_024;
@@ -29,13 +31,6 @@ const FRAMES_MAX: usize = 16;
 const CIRCUIT_LOG_BYTES_MAX: usize = 128 << 10;
 /// Requests wait this long for a new link. Later ones fail at once, and so surely have no effect.
 const OPEN_PATIENCE: Duration = Duration::from_millis(1_500);
-const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
-/// Interval between two looks for a connection.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// After this time without a connection, only every fiftieth look dials. A host that returns dials
-/// too.
-const EAGER_TIME: Duration = Duration::from_secs(60);
-const LAZY_LOOKS: u32 = 50;
 /// A link ends after this time without a request.
 const IDLE_TIME: Duration = Duration::from_secs(45);
 const TICK: Duration = Duration::from_millis(500);
@@ -72,11 +67,6 @@ struct LaneLink {
     lane: StoreLane,
     requests: mpsc::Receiver<Request>,
     used_at: Instant,
-}
-
-struct OpenSubstream {
-    socket: Stream,
-    is_relayed: bool,
 }
 
 impl Links {
@@ -133,17 +123,17 @@ impl Links {
 
 impl LaneLink {
     async fn run(mut self) {
+        let (handle, peer) = (self.handle.clone(), self.peer);
         while self.used_at.elapsed() < IDLE_TIME {
             let substream = tokio::select! {
-                substream = open(self.handle.clone(), self.peer) => substream,
+                substream = links::open(&handle, peer, LinkProtocol::Store) => substream,
                 () = self.refuse(OPEN_PATIENCE) => break,
             };
 
             let opened_at = Instant::now();
             if let Err(error) = self.exchange(substream).boxed().await {
-                tracing::debug!(peer = ?self.peer, %error, "a link to a store has failed");
-                let peer = self.peer;
-                self.handle.order(move |core| core.paths().check(peer));
+                tracing::debug!(?peer, %error, "a link to a store has failed");
+                links::check(&handle, peer);
                 // The peer limits the rate of new substreams.
                 sleep_until(opened_at + OPEN_PATIENCE).await;
             }
@@ -163,8 +153,8 @@ impl LaneLink {
     }
 
     /// Returns when the link is unused, or has a better connection.
-    async fn exchange(&mut self, substream: OpenSubstream) -> io::Result<()> {
-        let (input, output) = substream.socket.split();
+    async fn exchange(&mut self, substream: OpenLink) -> io::Result<()> {
+        let (input, output) = substream.stream.split();
         let (sender, frames) = mpsc::channel(FRAMES_MAX);
         let mut writing = pin!(frames::write_all(frames, output));
         let mut replies = pin!(stream::try_unfold(
@@ -178,7 +168,10 @@ impl LaneLink {
             }
         ));
 
-        let mut pending = Unanswered::new(self.lane, substream.is_relayed);
+        let handle = self.handle.clone();
+        let mut better = pin!(links::until_better(&handle, self.peer, substream.path));
+
+        let mut pending = Unanswered::new(self.lane, substream.path.carrier == Carrier::Circuit);
         let (mut heard_at, mut silence_max) = (Instant::now(), Duration::ZERO);
         let mut is_moving = false;
         let mut ticks = interval(TICK);
@@ -212,8 +205,8 @@ impl LaneLink {
                     if !pending.is_empty() && heard_at.elapsed() > silence_max {
                         return Err(io::ErrorKind::TimedOut.into());
                     }
-                    is_moving = substream.is_relayed && is_direct(&self.handle, self.peer).await;
                 }
+                () = &mut better, if !is_moving => is_moving = true,
             }
         }
         Ok(())
@@ -256,37 +249,6 @@ impl Unanswered {
         let (caller, bytes) = self.callers.remove(&number)?;
         self.bytes -= bytes;
         Some(caller)
-    }
-}
-
-async fn is_direct(handle: &Handle, peer: NodeId) -> bool {
-    handle.ask(move |core| core.paths().is_direct(peer)).await == Ok(true)
-}
-
-/// Tries until it succeeds.
-async fn open(handle: Handle, peer: NodeId) -> OpenSubstream {
-    let begun_at = Instant::now();
-    let mut look = 0_u32;
-    loop {
-        let may_dial = begun_at.elapsed() < EAGER_TIME || look.is_multiple_of(LAZY_LOOKS);
-        let opening = handle.ask(move |core| {
-            let opening = core.paths().open_store_link(peer);
-            if opening.is_none() && may_dial {
-                core.learn_addresses(peer);
-                core.paths().search(peer);
-            }
-            opening
-        });
-
-        if let Ok(Some((carrier, opening))) = opening.await {
-            let is_relayed = carrier == Carrier::Circuit;
-            match timeout(OPEN_TIMEOUT, opening).await {
-                Ok(Ok(socket)) => return OpenSubstream { socket, is_relayed },
-                Ok(Err(_)) | Err(_) => handle.order(move |core| core.paths().check(peer)),
-            }
-        }
-        sleep(POLL_INTERVAL).await;
-        look = look.wrapping_add(1);
     }
 }
 

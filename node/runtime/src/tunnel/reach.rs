@@ -81,7 +81,7 @@ impl Tunnels {
 
     pub fn block(&self) -> AddressBlock {
         let block = self.reach_state().block.get();
-        block.copied().unwrap_or(AddressBlock::DEFAULT)
+        block.copied().unwrap_or_default()
     }
 
     /// The address of this machine's device.

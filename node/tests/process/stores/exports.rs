@@ -144,6 +144,8 @@ async fn backup_brings_back_a_store_whose_only_host_is_lost() {
             fs::remove_file(path).unwrap();
         }
     }
+    let backup = "--data-dir a/d backup lacking.bak";
+    bench.fails(backup, 1, "has no copy").await;
     node.start().await;
     own_fails(&bench, "state get api k", 6, "not received").await;
     node.stop().await;

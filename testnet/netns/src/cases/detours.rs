@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use crate::{
-    Bed, Home, Line, Nat,
+    Bed, Fault, Home, Line, Nat,
     bridge::{DatagramStream, StreamEnds},
     sandbox,
     sharing::await_path,
@@ -44,6 +44,37 @@ pub(super) async fn homes(bed: &mut Bed, limit: Duration) -> anyhow::Result<Dura
 /// With forwarded ports, all nodes are public, and have no reservations.
 pub(super) async fn public(bed: &mut Bed, limit: Duration) -> anyhow::Result<Duration> {
     bypass_and_return(bed, Nat::Forwarding, limit).await
+}
+
+/// Without UDP, 1 MB/s must leave a path that loses 10 %. Returns the median delay of the detour.
+pub(super) async fn over_tcp(bed: &mut Bed, _: Duration) -> anyhow::Result<Duration> {
+    let (deadline, ends) = (Duration::from_millis(400), ends_at("b1", 9_100));
+    let line = Line {
+        delay: Duration::from_millis(25),
+        ..Line::V4
+    };
+    let homes = ["a", "b"].map(|name| Home {
+        line,
+        ..Home::new(name, Nat::Forwarding, 1)
+    });
+    bed.build(1, line, &homes)?;
+    for site in ["p1", "a", "b"] {
+        bed.net.fault(site, Fault::NoUdp)?;
+    }
+    bed.start_all().await?;
+
+    bed.net.spoil_path(0, ["a", "b"], 10)?;
+    bed.bridge(ends, deadline).await?;
+    let stream = bed.datagram_stream(ends, 8).await?;
+    let first = stream.watch(2 * SETTLING, deadline).await;
+    let later = stream.watch(2 * MEASURED, deadline).await;
+
+    bed.note(format!(
+        "{:.1} % in time, after misses for {:.1?}",
+        later.percent, first.last_miss
+    ));
+    ensure!(later.percent >= 99.0, "no detour");
+    Ok(later.median)
 }
 
 /// Returns the longest interruption of a stream when one of its ends gets a new address.
@@ -160,12 +191,16 @@ async fn repair_paths(bed: &Bed, limit: Duration) -> anyhow::Result<Duration> {
     }
 }
 
-async fn open_stream(bed: &Bed, to: &str, port: u16) -> anyhow::Result<DatagramStream> {
-    let ends = StreamEnds {
+const fn ends_at(to: &str, port: u16) -> StreamEnds<'_> {
+    StreamEnds {
         from: "a1",
         to,
         port,
-    };
+    }
+}
+
+async fn open_stream(bed: &Bed, to: &str, port: u16) -> anyhow::Result<DatagramStream> {
+    let ends = ends_at(to, port);
     bed.bridge(ends, DEADLINE).await?;
 
     bed.datagram_stream(ends, 1).await

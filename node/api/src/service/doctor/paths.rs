@@ -29,14 +29,14 @@ pub(super) fn explain(core: &Core, overlay: OverlayId, peers: &[NodeId]) -> Opti
 
     peers.iter().find_map(|&peer| {
         let id = peer_id(&peer);
-        let quic = core.data().traffic().quic_paths().towards(id);
+        let path = core.data().traffic().path_towards(core.now(), id);
         let facts = PathFacts {
             is_dead: core.site().is_unanswered(core.now(), peer),
-            rtt: quic
+            rtt: path
                 .map(|path| path.rtt)
                 .or_else(|| core.probed_rtt(peer))
                 .unwrap_or_default(),
-            loss: quic.and_then(|path| path.loss).unwrap_or(0.0),
+            loss: path.and_then(|path| path.loss).unwrap_or(0.0),
         };
 
         Some(format!(

@@ -53,6 +53,10 @@ async fn allowed_ports(ctx: &ServiceCtx) -> Option<Check> {
         else {
             continue;
         };
+        if tunnels.is_shared(port).await {
+            continue;
+        }
+
         if listeners.accepts(SocketAddr::new(address, port)) {
             // A firewall may admit only some addresses.
             let known = rule.who.machines.iter().chain(roster.machine_names.keys());

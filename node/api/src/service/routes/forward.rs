@@ -3,10 +3,11 @@
 //! The program either passes its listener, so that clients and their bytes bypass it, or requests a
 //! tunnel for one client.
 
-use std::{future::pending, io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{future::pending, io, net::SocketAddr, sync::Arc};
 
 use bytes::BytesMut;
 use futures::FutureExt;
+use opus_core::Bucket;
 use opus_ipc::{
     Raw,
     message::{
@@ -20,13 +21,14 @@ use opus_runtime::{
     sys::AsFd,
     tunnel::{ClientPermit, Reached, Tunnels, Via, has_left},
 };
+use opus_swarm::Clock;
 use socket2::SockRef;
 use tokio::{
     io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter},
     net::{TcpListener, TcpStream, UnixStream},
     sync::{Notify, OnceCell, mpsc, watch},
     task::JoinSet,
-    time::{sleep, timeout},
+    time::sleep,
 };
 
 use super::tunnel::{admit, connect, reach, service_of};
@@ -34,10 +36,10 @@ use crate::service::{ctx::ServiceCtx, reach};
 
 /// Events that wait for the program. Overflow: new clients wait, and connected ones continue.
 const EVENTS_MAX: usize = 4_096;
-/// Minimum time between two writes of events, so that a busy port rarely wakes the program.
-const EVENT_INTERVAL: Duration = Duration::from_millis(10);
-/// Time for the program to send its byte after the reply.
-const DESCRIPTOR_TIMEOUT: Duration = Duration::from_secs(5);
+/// Writes of events per second, and at once. A busy port thus rarely wakes the program, whereas the
+/// events of a quiet one leave before a crash of the node can lose them.
+const WRITES_PER_S: u32 = 100;
+const WRITES_BURST: u32 = 16;
 /// Send buffer of a UDP client's tunnel, bytes. Small, because datagrams would age in it.
 const DATAGRAM_BUFFER: usize = 32 << 10;
 
@@ -86,7 +88,7 @@ async fn serve_client(
         return Ok(());
     };
     let control = socket_of(connected.program)?;
-    timeout(DESCRIPTOR_TIMEOUT, descriptor::receive(&control)).await??;
+    descriptor::receive_from_program(&control).await?;
     descriptor::send(&control, Some(theirs.as_fd())).await?;
     drop(theirs);
     let (events, queue) = mpsc::channel(EVENTS_MAX);
@@ -153,7 +155,7 @@ fn socket_of(program: Tunnel) -> io::Result<UnixStream> {
 }
 
 async fn receive_listener(control: &UnixStream) -> io::Result<TcpListener> {
-    let passed = timeout(DESCRIPTOR_TIMEOUT, descriptor::receive(control)).await??;
+    let passed = descriptor::receive_from_program(control).await?;
     let passed =
         passed.ok_or_else(|| io::Error::other("none arrived; check the limit on files"))?;
     let listener = std::net::TcpListener::from(passed);
@@ -170,12 +172,19 @@ async fn write_events(
 ) -> io::Result<()> {
     let mut writer = BlockWriter::new(BufWriter::new(to));
     let mut batch = Vec::new();
+    let (clock, mut budget) = (Clock::new(), Bucket::new(WRITES_PER_S, WRITES_BURST));
+
     while queue.recv_many(&mut batch, EVENTS_MAX).await > 0 {
         for event in batch.drain(..) {
             writer.datagram(&Raw::of(&event).0).await?;
         }
         writer.flush().await?;
-        sleep(EVENT_INTERVAL).await;
+
+        let now = clock.now();
+        budget.overdraw(now, 1);
+        if budget.tokens(now) < 1 {
+            sleep(budget.next(now).since(now)).await;
+        }
     }
     Ok(())
 }
@@ -319,5 +328,42 @@ impl<'a> PathReport<'a> {
             let peer = self.peer.clone();
             slot.send(TunnelEvent::Path { peer, via });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use opus_ipc::tunnel::BlockReader;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    /// The time that `count` events take, if each follows the arrival of the one before.
+    async fn delivery_time(count: u32) -> Duration {
+        let (events, queue) = mpsc::channel(EVENTS_MAX);
+        let (node, program) = tokio::io::duplex(1 << 10);
+        let mut program = BlockReader::new(program);
+        tokio::spawn(write_events(queue, node));
+
+        let begun = Instant::now();
+        for _ in 0..count {
+            let (client, cut) = (None, None);
+            let event = TunnelEvent::Closed { client, cut };
+            events.send(event).await.unwrap();
+            program.datagram().await.unwrap().unwrap();
+        }
+        begun.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn events_of_a_quiet_port_leave_at_once() {
+        assert_eq!(delivery_time(5).await, Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn busy_port_writes_a_hundred_times_a_second() {
+        assert_eq!(delivery_time(550).await.as_secs(), 5);
     }
 }

@@ -19,7 +19,7 @@ use opus_runtime::{
 };
 use tokio::time::timeout;
 
-use super::{FIRST_WAIT, components, ensure_known, subscribe};
+use super::{components, ensure_known, subscribe};
 use crate::service::{ctx::ServiceCtx, faults::refused, network::require_not_expelled, reach};
 
 /// How long a client waits while the node is at its limit on clients.
@@ -134,7 +134,7 @@ pub(super) async fn service_of(
     require_not_expelled(&ctx.handle)?;
     let (service, _) = subscribe(ctx, &RouteResolve::new(app)).await?;
     if service.watch().borrow().replicas.is_empty() && ensure_known(ctx, &service).await.is_err() {
-        service.wait(FIRST_WAIT).await;
+        service.wait(Subscription::FIRST_WAIT).await;
         ensure_known(ctx, &service).await?;
     }
     let given = given.as_deref().map(Permit::input_bytes);

@@ -41,6 +41,8 @@ pub(super) struct Circuits {
     /// disconnected relays are removed.
     refused: BTreeMap<PeerId, Time>,
     connected_at: Option<Time>,
+    /// Whether the last run had no public address, so that this one need not wait for its tests.
+    pub(super) was_private: bool,
     /// The chosen relay while its reservation waits for QUIC, and the end of that wait.
     next: Option<(PeerId, Time)>,
 }
@@ -70,6 +72,7 @@ impl Circuits {
             held: BTreeMap::new(),
             refused: BTreeMap::new(),
             connected_at: None,
+            was_private: false,
             next: None,
         }
     }
@@ -110,14 +113,17 @@ impl Circuits {
         Some((*chosen).clone())
     }
 
+    pub(super) fn on_connected(&mut self, now: Time) {
+        self.connected_at.get_or_insert(now);
+    }
+
     /// Drops the reservations that are no longer valid. Returns whether a relay has stopped
     /// relaying.
-    pub(super) fn expire(&mut self, ctx: &RuntimeCtx, now: Time) -> bool {
+    pub(super) fn expire(&mut self, ctx: &RuntimeCtx) -> bool {
         if ctx.peers.is_empty() {
             self.connected_at = None;
             return false;
         }
-        self.connected_at.get_or_insert(now);
         // A relay that loses its public address announces that through identify. The listener
         // stays, because libp2p panics if a relay replies to the request of a removed one.
         let (before, peers) = (self.held.len(), &ctx.peers);
@@ -138,6 +144,7 @@ impl Circuits {
         let Some(since) = self.connected_at else {
             return;
         };
+        let is_public = is_public.or(self.was_private.then_some(false));
         match is_public {
             // A public node needs no relay. Existing reservations only cost an idle connection
             // each.

@@ -1,13 +1,13 @@
 //! Passes the measurements of paths to tunnels and plans, and dials the paths that they want.
 
 use libp2p::{PeerId, core::Endpoint};
-use opus_congestion::PathQuality;
 use opus_core::NodeId;
 use opus_probe::TransportSample;
+use opus_site::plans::LinkTransport;
 use opus_swarm::{node_id, peer_id};
 use opus_tunnel::{Carrier, PathOutlook};
 
-use super::{CIRCUITS_MAX, PathControl, RedialStep, relay_at};
+use super::{PathControl, RedialStep, relay_at};
 
 /// Circuits among which a detour is chosen.
 const DETOURS_MAX: usize = 3;
@@ -61,20 +61,7 @@ impl PathControl<'_> {
 
     pub(in crate::runtime) fn report_to_plans(&mut self) {
         for peer in self.ctx.site().monitored() {
-            let is_over_quic = self
-                .streams()
-                .connections(peer)
-                .next()
-                .is_some_and(|(_, end)| self.carrier_of(peer, end).is_quic());
-            let path = if is_over_quic {
-                self.quality(peer_id(&peer))
-            } else {
-                None
-            };
-            let sample = path.map(|path| TransportSample {
-                rtt: path.rtt,
-                loss: path.loss.unwrap_or(0.0),
-            });
+            let sample = self.sample(peer);
             let has_circuit = !self.relays_in_use(peer).is_empty();
 
             self.ctx.site_command(opus_site::Command::Path {
@@ -82,22 +69,6 @@ impl PathControl<'_> {
                 sample,
                 has_circuit,
             });
-        }
-    }
-
-    /// Carries out [`opus_site::Event::Unreachable`].
-    pub(in crate::runtime) fn reconnect(&mut self, peer: NodeId) {
-        self.ctx.behaviour().links.peers.check(peer_id(&peer));
-
-        if self.relays_in_use(peer).is_empty() {
-            self.addresses.reserve_for_detour(self.ctx, peer_id(&peer));
-            self.search(peer);
-        } else if self.is_direct(peer) {
-            // The circuit takes over once the check has closed the dead connection.
-        } else if self.relays_in_use(peer).len() < CIRCUITS_MAX {
-            self.dial_peer(peer);
-        } else {
-            self.punch(peer, None);
         }
     }
 
@@ -162,7 +133,25 @@ impl PathControl<'_> {
             .collect()
     }
 
-    fn quality(&self, peer: PeerId) -> Option<PathQuality> {
-        self.ctx.guard.traffic().quic_paths().towards(peer)
+    /// The measurement of the connection that carries frames to `peer`.
+    fn sample(&self, peer: NodeId) -> Option<(LinkTransport, TransportSample)> {
+        let (_, end) = self.streams().connections(peer).next()?;
+        let (traffic, id) = (self.ctx.guard.traffic(), peer_id(&peer));
+        let (transport, path) = match self.carrier_of(peer, end) {
+            Carrier::Quic | Carrier::LocalQuic => {
+                (LinkTransport::Quic, traffic.quic_paths().towards(id)?)
+            }
+            Carrier::Tcp => {
+                let path = traffic.tcp_paths().towards(self.ctx.now(), id)?;
+                (LinkTransport::Tcp, path)
+            }
+            Carrier::Loopback | Carrier::Circuit => return None,
+        };
+
+        let sample = TransportSample {
+            rtt: path.rtt,
+            loss: path.loss.unwrap_or(0.0),
+        };
+        Some((transport, sample))
     }
 }

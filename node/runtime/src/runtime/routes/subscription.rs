@@ -83,6 +83,9 @@ pub struct ChosenReplica {
 }
 
 impl Subscription {
+    /// Time for the replicas of a service to become known to its first client.
+    pub const FIRST_WAIT: Duration = Duration::from_secs(2);
+
     /// Counts a lookup, and returns up to `n` replicas in the order to try them. They are drawn by
     /// weight, which spreads the clients; those without an address or a URL come last.
     /// `client`: where the client is, if it is not at this node.
@@ -119,9 +122,10 @@ impl Subscription {
         drop(timeout(limit, served).await);
     }
 
-    /// Like [`Self::wait`], until the subscription has this age. An older one would know them.
-    pub(crate) async fn settle(&self, age: Duration) {
-        self.wait(age.saturating_sub(self.since.elapsed())).await;
+    /// Like [`Self::wait`], for the rest of [`Self::FIRST_WAIT`] since the subscription began.
+    pub(crate) async fn settle(&self) {
+        self.wait(Self::FIRST_WAIT.saturating_sub(self.since.elapsed()))
+            .await;
     }
 
     /// Subscribes to the replicas and their changes.

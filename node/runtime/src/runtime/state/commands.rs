@@ -15,7 +15,7 @@ use opus_site::{
     AttachOptions, Carry, Command, DirectoryCommand, Ending, Refusal, Restraint, Role, access,
     keys::Program, routes::ReplicaReport,
 };
-use opus_swarm::streams::{Inbound, Requested};
+use opus_swarm::streams::Inbound;
 use opus_transport::{
     net::{Behaviour, NetOptions, endpoint::Endpoint},
     traffic::{Activity, AppTable},
@@ -372,11 +372,5 @@ impl Core {
     /// Takes the receiver of inbound substreams for direct messages; `None` after the first call.
     pub fn direct_streams(&mut self) -> Option<Inbound> {
         self.ctx.behaviour().opus.direct.inbound()
-    }
-
-    /// Opens a substream for direct messages to a node, and dials it if necessary.
-    pub fn open_direct(&mut self, to: &Contact) -> Requested {
-        self.ctx.prepare_dial(to);
-        self.ctx.behaviour().opus.direct.open(to.id)
     }
 }

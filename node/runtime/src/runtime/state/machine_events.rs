@@ -77,7 +77,7 @@ impl Core {
             | SiteEvent::Relay(_)
             | SiteEvent::Help(_)
             | SiteEvent::Access(_) => {}
-            SiteEvent::Unreachable(peer) => self.paths().reconnect(peer),
+            SiteEvent::Unreachable(peer) => self.paths().on_silence(peer),
             SiteEvent::Plan(job) => self.ctx.plan(job),
             SiteEvent::Contact(contact) => self.ctx.prepare_dial(&contact),
             SiteEvent::Replicas { .. } => self
@@ -91,13 +91,13 @@ impl Core {
                 .routes
                 .pages
                 .on_page(&self.ctx, overlay, replicas, page),
+            SiteEvent::Entry {
+                overlay,
+                entry,
+                is_urgent,
+            } => self.content().set_entry(overlay, entry, is_urgent),
             SiteEvent::Log { level, kind, msg } => {
-                let level = if level == "warn" {
-                    Level::Warn
-                } else {
-                    Level::Info
-                };
-                self.ctx.log.record(level, kind, msg);
+                self.ctx.log.record(level_named(level), kind, msg);
             }
             SiteEvent::Member { overlay, .. } => self.ctx.data.members().touch(overlay),
             SiteEvent::Members { overlay } => {
@@ -257,5 +257,13 @@ impl Core {
             .opus
             .probe
             .handle_datagram(from, &message);
+    }
+}
+
+fn level_named(name: &str) -> Level {
+    if name == "warn" {
+        Level::Warn
+    } else {
+        Level::Info
     }
 }

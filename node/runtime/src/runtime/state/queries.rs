@@ -89,10 +89,10 @@ impl Core {
         self.addresses.addresses(&self.ctx)
     }
 
-    /// The addresses proven reachable, to store for the next start; `None` while reachability is
-    /// unknown.
-    pub fn proven_addresses(&self) -> Option<Vec<Multiaddr>> {
-        self.addresses.proven_addresses(&self.ctx)
+    /// Watches the addresses proven reachable, to store them for the next start. They are `None`
+    /// until the node has a verdict or a circuit relay.
+    pub fn proven_addresses(&self) -> tokio::sync::watch::Receiver<Option<Vec<Multiaddr>>> {
+        self.addresses.watch_proven()
     }
 
     /// The listen addresses, each ending in `/p2p/ID`.
@@ -378,7 +378,7 @@ impl Core {
         let path = opus_swarm::node_id(&peer).and_then(|id: NodeId| self.ctx.probe().path(now, id));
         let ping_ms = link.ping.map(|rtt| rtt.as_secs_f64() * 1_000.0);
         let probed_ms = path.map(|path| f64::from(path.rtt_smoothed_us) / 1_000.0);
-        let quic = self.ctx.guard.traffic().quic_paths().towards(peer);
+        let transport = self.ctx.guard.traffic().path_towards(now, peer);
         // The direct connection is in use if there is one.
         let newest = link.direct().last();
         let newest = newest.or_else(|| link.connections.values().next_back());
@@ -388,7 +388,7 @@ impl Core {
             relayed: link.direct().next().is_none(),
             address,
             rtt_ms: probed_ms.or(ping_ms),
-            loss: quic.and_then(|path| path.loss),
+            loss: transport.and_then(|path| path.loss),
             version: link.version.clone(),
         }
     }

@@ -1,5 +1,7 @@
 //! Dispatch of the events of the swarm and of the libp2p protocols.
 
+use std::time::Duration;
+
 use libp2p::{
     Multiaddr, PeerId, StreamProtocol, autonat,
     core::ConnectedPoint,
@@ -29,6 +31,9 @@ const IDENTIFY_ADDRESSES_MAX: usize = 8;
 const RELAY_PROTOCOL: StreamProtocol = relay::HOP_PROTOCOL_NAME;
 /// Maximum number of peers added to Kademlia's routing table.
 const KAD_PEERS_MAX: usize = 256;
+/// Time for a peer of another network or wire to ask for our identify, and to read it. libp2p
+/// discards an answer that arrives together with the end of its connection.
+const FOREIGN_STAY: Duration = Duration::from_secs(3);
 
 impl Core {
     #[expect(
@@ -144,7 +149,7 @@ impl Core {
             is_called_by_name: false,
         };
         self.ctx.peers.insert(peer, connection, end);
-        self.addresses.refresh_seclusion(&mut self.ctx);
+        self.addresses.on_connected(&mut self.ctx);
     }
 
     fn on_closed(&mut self, peer: PeerId, connection: ConnectionId, end: &ConnectedPoint) {
@@ -203,12 +208,6 @@ impl Core {
     }
 
     fn on_ping(&mut self, event: &ping::Event) {
-        // A foreign peer has until its second ping to ask for our identify.
-        let link = self.ctx.peers.get(&event.peer);
-        if link.is_some_and(|link| link.is_foreign && link.ping.is_some()) {
-            self.ctx.swarm.close_connection(event.connection);
-        }
-
         match &event.result {
             Ok(rtt) => {
                 if let Some(link) = self.ctx.peers.get_mut(&event.peer) {
@@ -284,10 +283,15 @@ impl Core {
         };
 
         // Our identify is the peer's only explanation, and its request may come after its answer.
+        // Another network must go then, because our machines understand its messages.
         let link = self.ctx.peers.get(&peer);
-        if link.is_some_and(|link| link.is_foreign && link.has_our_identify)
-            && self.ctx.swarm.disconnect_peer_id(peer).is_err()
-        {
+        if link.is_some_and(|link| link.has_other_network && link.has_our_identify) {
+            self.disconnect(peer);
+        }
+    }
+
+    pub(super) fn disconnect(&mut self, peer: PeerId) {
+        if self.ctx.swarm.disconnect_peer_id(peer).is_err() {
             tracing::debug!(%peer, "already disconnected");
         }
     }
@@ -305,6 +309,8 @@ impl Core {
         });
         let mut source = AddressSource::Remote;
         if let Some(link) = self.ctx.peers.get_mut(&peer_id) {
+            // An upgraded peer may return while its old connection lingers.
+            (link.leaves_at, link.has_other_network) = (None, false);
             link.version = info.agent_version.chars().take(64).collect();
             link.is_relay = info.protocols.contains(&RELAY_PROTOCOL);
             link.needs_relay = info.protocols.contains(&relay::STOP_PROTOCOL_NAME)
@@ -342,8 +348,9 @@ impl Core {
     /// Whether a peer has this node's network and wire. Marks any other, but does not ban it.
     fn admits(&mut self, peer: PeerId, info: &identify::Info) -> bool {
         let theirs = Greeting::parse(&info.protocol_version);
+        let has_our_network = theirs.wire.is_some() && theirs.network == self.ctx.options.network;
         match theirs.wire {
-            Some(number) if theirs.network == self.ctx.options.network => {
+            Some(number) if has_our_network => {
                 if number == wire::NUMBER {
                     self.health.on_same_wire(&self.ctx, peer);
                     return true;
@@ -359,7 +366,8 @@ impl Core {
         let now = self.ctx.now();
         self.ctx.book_mut().back_off_fully(now, &peer);
         if let Some(link) = self.ctx.peers.get_mut(&peer) {
-            link.is_foreign = true;
+            link.leaves_at.get_or_insert(now + FOREIGN_STAY);
+            link.has_other_network = !has_our_network;
         }
         false
     }

@@ -30,11 +30,10 @@ impl StoppedStores {
         }
     }
 
-    /// The live stores that have a file here. The node may run.
+    /// The live stores that this node knows, even if it has lost their files. The node may run.
     pub fn apps(&self) -> Vec<Arc<StoreApp>> {
         let apps = records_in(&self.dir).into_values();
-        apps.filter(|app| !app.spec.retired && self.has_copy(app.id()))
-            .collect()
+        apps.filter(|app| !app.spec.retired).collect()
     }
 
     /// Whether `store` has a copy with data. An empty or damaged one is set aside.
@@ -54,6 +53,11 @@ impl StoppedStores {
 
     /// Errors: also if the node runs.
     pub fn export(&self, store: StoreId) -> io::Result<StoppedExport> {
+        if !self.has_copy(store) {
+            let cause = "this node has no copy of it";
+            return Err(io::Error::new(io::ErrorKind::NotFound, cause));
+        }
+
         let path = path_in(&self.dir, store, STORE_EXTENSION);
         let open = |path: &Path| File::options().read(true).write(true).open(path);
         // A file of format 1 has no journal, and the node could not write one that root creates.

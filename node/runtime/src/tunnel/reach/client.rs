@@ -21,8 +21,6 @@ use crate::{
 
 /// The first connection between two homes can take seconds.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
-/// Time for the replicas of a service to become known to its first client.
-const REPLICA_WAIT: Duration = Duration::from_secs(2);
 /// Time for which `doctor` explains a failed connection.
 const REPORT_TIME: Duration = Duration::from_secs(600);
 
@@ -98,7 +96,7 @@ impl Tunnels {
         let Ok(service) = self.follow(service).await else {
             return false;
         };
-        service.settle(REPLICA_WAIT).await;
+        service.settle().await;
 
         let found = service.watch().borrow().clone();
         ports.each().all(|(protocol, port)| {
@@ -116,7 +114,7 @@ impl Tunnels {
                     *node
                 } else {
                     let service = self.follow(service.as_ref()?).await.ok()?;
-                    service.wait(REPLICA_WAIT).await;
+                    service.wait(Subscription::FIRST_WAIT).await;
                     service.watch().borrow().replicas.first()?.contact.id
                 };
                 (node, MACHINE, None)
@@ -154,7 +152,7 @@ impl Tunnels {
                 () = announced => {}
                 reached = to_machine(node) => {
                     if reached.is_err() {
-                        service.settle(REPLICA_WAIT).await;
+                        service.settle().await;
                     }
                     if reached.is_ok() || !request.is_announced(&service.watch().borrow()) {
                         return reached;

@@ -68,6 +68,13 @@ impl Tunnels {
         }
     }
 
+    /// The present names of all hosts.
+    pub async fn host_directory(&self) -> Result<Arc<HostDirectory>, Stopped> {
+        let mut slot = self.reach_state().directory.lock().await;
+        let cached = self.refresh(&mut slot, Duration::ZERO).await?;
+        Ok(Arc::clone(&cached.directory))
+    }
+
     /// Lists all hosts, and gives each an address.
     pub async fn list_hosts(&self) -> Result<Arc<HostList>, Stopped> {
         let mut slot = self.reach_state().directory.lock().await;

@@ -66,6 +66,16 @@ impl Tunnels {
         }
     }
 
+    /// Whether this TCP port of the machine leads to the service of its name, whatever the rules.
+    pub async fn is_shared(&self, port: u16) -> bool {
+        let target = Target {
+            service: MACHINE,
+            port: Some(port),
+            is_udp: false,
+        };
+        self.redirect(target).await.service != MACHINE
+    }
+
     /// Serves a channel for [`MACHINE`] or [`LAN`], for as long as the rules allow it.
     pub(in crate::tunnel) async fn serve_visit(
         &self,

@@ -8,6 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
+use futures::FutureExt;
 use opus_harness::{noise, scaled};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -34,6 +35,8 @@ const PAGE: &str = include_str!("../../../../../docs/guides/reach.md");
 const ANY: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
 /// A round trip between two homes, and 50 ms.
 const REFUSAL_TIME: Duration = Duration::from_millis(70);
+/// Attempts at each port whose refusal is timed.
+const REFUSALS: usize = 15;
 
 /// Runs the guide's section. Returns the time until a former member of the staff is cut.
 pub(in crate::cases) async fn vpn(bed: &mut Bed, _: Duration) -> anyhow::Result<Duration> {
@@ -167,8 +170,8 @@ pub(in crate::cases) async fn ports(bed: &mut Bed, _: Duration) -> anyhow::Resul
     command(bed, NAS, "allow laptop 80 --remove").await?;
     is_cut(open).await?;
     for port in [80, 81] {
-        let took = median_refusal(bed, port).await?;
-        bed.note(format!("port {port} refused after {took:.0?}"));
+        // Other cases can delay any attempt, whereas a timer or a retry would delay all of them.
+        let took = refusal_times(bed, port).await?[0];
         ensure!(took <= scaled(REFUSAL_TIME), "a refusal takes {took:?}");
     }
 
@@ -199,6 +202,29 @@ pub(in crate::cases) async fn ports(bed: &mut Bed, _: Duration) -> anyhow::Resul
     is_cut(open).await?;
     ensure!(fs::read_to_string("/etc/hosts")? == HOSTS);
     Ok(off)
+}
+
+/// Returns the longer median of the refusals of a forbidden port and of a closed one.
+pub(in crate::cases) async fn refusal(bed: &mut Bed, _: Duration) -> anyhow::Result<Duration> {
+    office::open(bed).await?;
+    for host in [LAPTOP, NAS] {
+        office::turn_on(bed, host).await?;
+    }
+    command(bed, NAS, "allow laptop 81").await?;
+    fails(connect(bed, 80), ConnectionRefused).await?;
+    eventually("the path is direct", async || {
+        matches!(office::check(LAPTOP, "tunnels").await, Ok(None))
+    })
+    .await?;
+
+    let mut slowest = Duration::ZERO;
+    for port in [80, 81] {
+        let median = refusal_times(bed, port).await?[REFUSALS / 2];
+        bed.note(format!("port {port} refused after {median:.0?}"));
+        slowest = slowest.max(median);
+    }
+    ensure!(slowest <= REFUSAL_TIME, "a refusal takes {slowest:?}");
+    Ok(slowest)
 }
 
 /// TCP with a half-close, datagrams beyond any line's size, and their refusals.
@@ -260,13 +286,14 @@ async fn doctor_names_obstacles(bed: &Bed) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn median_refusal(bed: &Bed, port: u16) -> anyhow::Result<Duration> {
+/// In ascending order.
+async fn refusal_times(bed: &Bed, port: u16) -> anyhow::Result<Vec<Duration>> {
     let mut times = Vec::new();
-    for _ in 0..5 {
+    for _ in 0..REFUSALS {
         times.push(fails(connect(bed, port), ConnectionRefused).await?);
     }
     times.sort();
-    Ok(times[2])
+    Ok(times)
 }
 
 /// A waiting client ends with its node, and new ones fail at once. Addresses and rules stay.
@@ -274,8 +301,9 @@ async fn survives_a_crash(bed: &mut Bed, laptop: &str) -> anyhow::Result<()> {
     let open = connect(bed, SERVER_PORT).await?;
     bed.crash(LAPTOP).await?;
     is_cut(open).await?;
-    let took = fails(connect(bed, SERVER_PORT), HostUnreachable).await?;
-    ensure!(took <= scaled(REFUSAL_TIME), "without a node: {took:?}");
+    // The route fails the system call itself, so the first poll has the result.
+    let attempt = fails(connect(bed, SERVER_PORT), HostUnreachable).now_or_never();
+    attempt.context("without a node, a client waits")??;
 
     bed.stop(NAS).await?;
     for host in [NAS, LAPTOP] {

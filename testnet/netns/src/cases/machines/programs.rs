@@ -181,11 +181,16 @@ async fn cut_download_fails(bed: &Bed) -> anyhow::Result<()> {
 
 /// Servers on loopback, whose shares have the machine's name and another one.
 async fn services(bed: &Bed) -> anyhow::Result<()> {
-    for port in [8_080, 8_081] {
+    for port in [8_080, 8_081, 8_083] {
         serve(bed, NAS, Ipv4Addr::LOCALHOST, port)?;
     }
     serve(bed, NAS, Ipv4Addr::UNSPECIFIED, 8_082)?;
-    command(bed, NAS, "share 81:8080 8082 --name nas --to kiosk --keep").await?;
+    command(
+        bed,
+        NAS,
+        "share 81:8080 8082 8083 --name nas --to kiosk --keep",
+    )
+    .await?;
     command(bed, NAS, "share 80:8081 --name wiki --to laptop --keep").await?;
     command(bed, NAS, "allow laptop 8082").await?;
     office::turn_on(bed, KIOSK).await?;
@@ -209,6 +214,7 @@ async fn services(bed: &Bed) -> anyhow::Result<()> {
     ] {
         get(bed, host, url).await?;
     }
+    doctor_knows_the_share(bed).await?;
     sh(bed, LAPTOP, "ping -c 1 -W 20 wiki.opus").await?;
     for (host, server, port) in [
         (KIOSK, "wiki.opus", 80),
@@ -234,4 +240,16 @@ async fn services(bed: &Bed) -> anyhow::Result<()> {
     command(bed, KIOSK, "forward nas 9000:22 --keep")
         .await
         .map(drop)
+}
+
+/// Both servers listen on loopback, and the machine's share has only the first under its own port.
+async fn doctor_knows_the_share(bed: &Bed) -> anyhow::Result<()> {
+    command(bed, NAS, "allow laptop 8083").await?;
+    let check = office::check(NAS, "allow").await?;
+    ensure!(check.as_ref().is_some_and(|check| check.ok), "{check:?}");
+
+    command(bed, NAS, "allow laptop 8080").await?;
+    office::explains(NAS, "allow", "port 8080 is allowed, but its server").await?;
+    let removal = command(bed, NAS, "allow laptop 8080 8083 --remove");
+    removal.await.map(drop)
 }
