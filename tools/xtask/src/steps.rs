@@ -27,23 +27,6 @@ impl Steps {
         Ok(())
     }
 
-    /// Runs any command and records the result.
-    pub(crate) fn run_command(
-        &mut self,
-        out: &mut impl Write,
-        name: &str,
-        command: &mut Command,
-    ) -> Result<()> {
-        writeln!(out, "== {name}")?;
-        out.flush()?;
-
-        let status = command
-            .status()
-            .with_context(|| format!("cannot start {name}"))?;
-        self.note(name, status.success());
-        Ok(())
-    }
-
     pub(crate) fn note(&mut self, name: &str, ok: bool) {
         self.0.push((name.to_owned(), ok));
     }
@@ -58,12 +41,17 @@ impl Steps {
     }
 }
 
-/// Cargo in `root`, without the variables by which `cargo run` describes this crate. Some build
-/// scripts watch them, so their crates would compile again.
+/// Cargo in `root`.
 pub(crate) fn cargo(root: &Path) -> Command {
-    let mut command = Command::new("cargo");
-    command.current_dir(root);
+    let mut cargo = command("cargo");
+    cargo.current_dir(root);
+    cargo
+}
 
+/// A command without the variables by which `cargo run` describes this crate. Some build scripts
+/// watch them, so their crates would compile again.
+pub(crate) fn command(program: &str) -> Command {
+    let mut command = Command::new(program);
     for (name, _) in env::vars_os() {
         let name = name.to_string_lossy();
         if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {

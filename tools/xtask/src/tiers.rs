@@ -3,6 +3,7 @@
 //! The reason in a test's `#[ignore]` states its tier and its needs. A tier runs the tests of all
 //! programs from one queue, and reports those whose needs the machine lacks.
 
+mod cache;
 mod inputs;
 mod job;
 mod long;
@@ -27,15 +28,17 @@ use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand, ValueEnum};
 
 use self::{
+    cache::{CacheScope, JobCache},
     job::{JobResult, QueuedJob},
+    long::LongRun,
+    marks::Marks,
     needs::Probes,
     program::{Build, TestProgram},
     queue::Class,
     reason::{IgnoreReason, Tier},
     runner::Runner,
-    scenarios::ScenarioCache,
 };
-use crate::{steps::Steps, workspace};
+use crate::workspace;
 
 /// Limit of a test of the system tier, times `OPUS_TIME_FACTOR`. The harness ends a test in
 /// namespaces after five minutes, with a better message.
@@ -49,7 +52,7 @@ pub(crate) enum TierArgs {
     /// Run the scenarios, and the tests that are slow, measure time, or need more than loopback
     System(SystemArgs),
     /// Run the long tests, full-size scenarios, fresh seeds, all namespace cases and the benches
-    Long,
+    Long(LongArgs),
 }
 
 #[derive(Debug, Default, Args)]
@@ -63,6 +66,15 @@ pub(crate) struct SystemArgs {
     #[arg(long)]
     part: Option<TierPart>,
     /// Record the inputs of passed scenarios in this folder, and skip those that it has
+    #[arg(long, value_name = "DIR")]
+    marks: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LongArgs {
+    /// Run only the jobs whose name contains one of these texts, such as seeds/ or case/
+    filters: Vec<String>,
+    /// Resume the run whose seeds and passed jobs are in this folder [default: target/long]
     #[arg(long, value_name = "DIR")]
     marks: Option<PathBuf>,
 }
@@ -95,7 +107,7 @@ impl SystemArgs {
 pub(crate) fn run(root: &Path, args: &TierArgs, out: &mut impl Write) -> Result<bool> {
     match args {
         TierArgs::System(args) => run_system(root, args, out),
-        TierArgs::Long => run_long(root, out),
+        TierArgs::Long(args) => run_long(root, args, out),
     }
 }
 
@@ -116,17 +128,24 @@ fn run_system(root: &Path, args: &SystemArgs, out: &mut impl Write) -> Result<bo
         "no test of the system tier matches {:?}; a name is PROGRAM/TEST or scenario/NAME",
         args.filters
     );
-    let cache = match &args.marks {
-        Some(folder) => Some(ScenarioCache::skip(root, folder, &mut names)?),
-        None => None,
-    };
 
     // Scenarios take longer than most tests, so they start first.
     let mut jobs = Vec::new();
     for name in &names {
-        jobs.push(scenarios::job(root, build.program(inputs::DRIVER)?, name));
+        jobs.push(scenarios::job(
+            root,
+            build.program(inputs::DRIVER)?,
+            name,
+            "--ci",
+        ));
     }
     jobs.extend(tests.jobs);
+
+    let mut cache = None;
+    if let Some(folder) = &args.marks {
+        let opened = JobCache::open(root, Marks::open(folder)?, CacheScope::Scenarios)?;
+        jobs = cache.insert(opened).skip(jobs)?;
+    }
 
     let runner = Runner {
         cores: thread::available_parallelism()?.get(),
@@ -139,7 +158,7 @@ fn run_system(root: &Path, args: &SystemArgs, out: &mut impl Write) -> Result<bo
         limit: test_limit()?,
         background_limit: BACKGROUND_LIMIT,
     };
-    let results = runner.run(jobs, out)?;
+    let results = runner.run(jobs, |_| Ok(()), out)?;
     runner::print_summary(&results, out)?;
 
     let mut skipped = 0;
@@ -150,27 +169,33 @@ fn run_system(root: &Path, args: &SystemArgs, out: &mut impl Write) -> Result<bo
     print_count(&results, &tests.not_run, skipped, out)
 }
 
-fn run_long(root: &Path, out: &mut impl Write) -> Result<bool> {
+fn run_long(root: &Path, args: &LongArgs, out: &mut impl Write) -> Result<bool> {
     let metadata = workspace::metadata(root)?;
-    let programs = Build::parse(&program::build(root, "release")?)?.test_programs(&metadata)?;
+    let default = metadata.target_directory.join("long");
+    let run = LongRun::open(root, args.marks.as_deref().unwrap_or(default.as_ref()))?;
+
+    let build = Build::parse(&program::build(root, "release")?)?;
+    let programs = build.test_programs(&metadata)?;
     let mut probes = Probes::new(root);
-    let all = SystemArgs::default();
-    let tests = select(&programs, Tier::Long, &all, |need| probes.has(need))?;
-
-    let runner = Runner {
-        cores: thread::available_parallelism()?.get(),
-        yielding: &[],
-        limit: Duration::ZERO,
-        background_limit: Duration::ZERO,
+    let selection = SystemArgs {
+        filters: args.filters.clone(),
+        ..SystemArgs::default()
     };
-    let results = runner.run(tests.jobs, out)?;
+    let TierTests { mut jobs, not_run } =
+        select(&programs, Tier::Long, &selection, |need| probes.has(need))?;
 
-    let mut steps = Steps::default();
-    long::run(root, metadata.target_directory.as_ref(), &mut steps, out)?;
+    let (driver, node) = (build.program(inputs::DRIVER)?, build.program("opus-node")?);
+    jobs.extend(run.jobs(root, driver, node)?);
+    jobs.retain(|job| selection.selects(&job.name, false));
+    ensure!(
+        !(jobs.is_empty() && not_run.is_empty()),
+        "no job of the long tier matches {:?}; names begin with scenario/, seeds/, case/, cargo/ \
+         or PROGRAM/",
+        args.filters
+    );
 
-    runner::print_summary(&results, out)?;
-    let have_steps_passed = steps.summary(out)?;
-    Ok(print_count(&results, &tests.not_run, 0, out)? && have_steps_passed)
+    let (results, skipped) = run.resume(jobs, args.filters.is_empty(), out)?;
+    print_count(&results, &not_run, skipped, out)
 }
 
 fn select(

@@ -45,6 +45,19 @@ pub(crate) fn git(root: &Path, arguments: &[&str]) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
+/// The files that git tracks or would add, relative to `root`. Some may have been deleted.
+pub(crate) fn files(root: &Path) -> Result<Vec<String>> {
+    let arguments = [
+        "ls-files",
+        "-z",
+        "--cached",
+        "--others",
+        "--exclude-standard",
+    ];
+    let names = git(root, &arguments)?;
+    Ok(names.split_terminator('\0').map(str::to_owned).collect())
+}
+
 /// The members by name, with the dependencies of this host's platform.
 ///
 /// Errors: cargo is missing, or the manifests do not resolve.

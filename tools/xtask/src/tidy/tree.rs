@@ -24,10 +24,7 @@ pub(super) struct Tree {
 impl Tree {
     /// Reads the files that git lists, or walks the directory if git is unavailable.
     pub(super) fn read(root: &Path) -> Result<Self> {
-        let paths = match tracked(root) {
-            Some(paths) => paths,
-            None => walked(root)?,
-        };
+        let paths = workspace::files(root).or_else(|_| walked(root))?;
         let mut files = BTreeMap::new();
         for path in paths {
             let bytes = match fs::read(root.join(&path)) {
@@ -101,18 +98,6 @@ pub(super) fn extension_of(path: &str) -> Option<&str> {
     Path::new(path)
         .extension()
         .and_then(|extension| extension.to_str())
-}
-
-fn tracked(root: &Path) -> Option<Vec<String>> {
-    let arguments = [
-        "ls-files",
-        "-z",
-        "--cached",
-        "--others",
-        "--exclude-standard",
-    ];
-    let names = workspace::git(root, &arguments).ok()?;
-    Some(names.split_terminator('\0').map(str::to_owned).collect())
 }
 
 fn walked(root: &Path) -> Result<Vec<String>> {

@@ -1,8 +1,10 @@
-//! Hashes everything that the result of a scenario depends on.
+//! Hashes everything that the result of a job depends on.
 //!
-//! `opus-testnet` also links the node, which no scenario runs. Its inputs are therefore its own
-//! sources, its libraries, and those of our crates that its module `run` names, each with all its
-//! dependencies. The hash does not cover a configuration of cargo outside the workspace.
+//! `opus-testnet` also links the node, which no scenario runs. The inputs of a scenario are
+//! thus the program's own sources, its libraries, and those of our crates that its module `run`
+//! names, each with all its dependencies. Any other job may read any file of the checkout.
+//!
+//! The hash covers neither installed tools, nor a configuration of cargo outside the workspace.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,6 +21,7 @@ use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
 use walkdir::WalkDir;
 
+use super::job::QueuedJob;
 use crate::workspace;
 
 /// The crate and the program that run a scenario.
@@ -58,10 +61,13 @@ pub(super) struct HostFacts {
     data: PathBuf,
 }
 
-/// The inputs that all scenarios share.
+/// The inputs that several jobs share.
 #[derive(Debug)]
 pub(super) struct Inputs {
+    /// The inputs of all scenarios.
     shared: Hasher,
+    /// The same and all other files. Only a run of the long tier has this.
+    checkout: Option<Hasher>,
 }
 
 /// Hashes named values, so that no two lists of them have the same bytes.
@@ -118,16 +124,52 @@ impl Inputs {
         for node in crates(&metadata)? {
             hasher.package(&metadata, node)?;
         }
-        Ok(Self { shared: hasher })
+        Ok(Self {
+            shared: hasher,
+            checkout: None,
+        })
+    }
+
+    /// Gives every job a hash, which holds for one run. The folder `marks` is no input.
+    pub(super) fn for_run(mut self, first_seed: u64, marks: &Path) -> Result<Self> {
+        self.shared.value("run", &first_seed.to_le_bytes());
+
+        let mut checkout = self.shared.clone();
+        let mut names = workspace::files(&checkout.root)?;
+        names.sort();
+        for name in names {
+            let file = checkout.root.join(name);
+            if file.is_file() && !file.starts_with(marks) {
+                checkout.file(&file)?;
+            }
+        }
+        self.checkout = Some(checkout);
+        Ok(self)
+    }
+
+    /// The hash of a job in hex, or `None` if it must always run.
+    pub(super) fn hash_job(&self, job: &QueuedJob) -> Result<Option<String>> {
+        if let Some(name) = &job.scenario {
+            let arguments = job.line[1..].iter();
+            let arguments: Vec<_> = arguments.map(|word| word.display().to_string()).collect();
+            if let Some(hash) = self.hash(name, &arguments)? {
+                return Ok(Some(hash));
+            }
+        }
+
+        Ok(self.checkout.clone().map(|mut hasher| {
+            hasher.value("job", job.name.as_bytes());
+            hasher.finish()
+        }))
     }
 
     /// The hash of a scenario's run in hex, or `None` if equal inputs may give another result.
-    pub(super) fn hash(&self, name: &str, arguments: &[String]) -> Result<Option<String>> {
+    fn hash(&self, name: &str, arguments: &[String]) -> Result<Option<String>> {
         let mut hasher = self.shared.clone();
         let folder = hasher.root.join(SCENARIOS);
         let scenario = folder.join(format!("{name}.toml"));
         let text = String::from_utf8(read(&scenario)?)?;
-        if MEASURED.iter().any(|figure| text.contains(figure)) {
+        if is_measured(&text) {
             return Ok(None);
         }
 
@@ -135,11 +177,13 @@ impl Inputs {
             hasher.value("argument", argument.as_bytes());
         }
         hasher.source(&scenario, &folder)?;
-        let sample = folder.join(format!("samples/{name}.ci.toml"));
+        let is_ci = arguments.iter().any(|argument| argument == "--ci");
+        let size = if is_ci { ".ci" } else { "" };
+        let sample = folder.join(format!("samples/{name}{size}.toml"));
         if sample.exists() {
             hasher.file(&sample)?;
         }
-        Ok(Some(HEXLOWER.encode(&hasher.state.finalize())))
+        Ok(Some(hasher.finish()))
     }
 }
 
@@ -201,6 +245,15 @@ impl Hasher {
             self.state.update(bytes);
         }
     }
+
+    fn finish(self) -> String {
+        HEXLOWER.encode(&self.state.finalize())
+    }
+}
+
+/// Whether the text of a scenario bounds time or memory.
+pub(super) fn is_measured(scenario: &str) -> bool {
+    MEASURED.iter().any(|figure| scenario.contains(figure))
 }
 
 /// The driver and the crates that it may call in a scenario, by name and version.
@@ -271,4 +324,4 @@ fn read(file: &Path) -> Result<Vec<u8>> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

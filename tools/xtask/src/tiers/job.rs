@@ -4,13 +4,14 @@ use std::{
     ffi::OsString,
     fs,
     path::PathBuf,
-    process::{Command, Stdio},
+    process::Stdio,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result};
 
 use super::queue::Class;
+use crate::steps::command;
 
 /// Runs the further arguments, and writes their output and processor time into the folder `$0`.
 ///
@@ -21,9 +22,9 @@ const MEASURED: &str = r#""$@" >"$0/output" 2>&1; code=$?; times >"$0/times"; ex
 /// The exit code with which `timeout` reports its limit.
 const TIMED_OUT: i32 = 124;
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct QueuedJob {
-    /// `PROGRAM/TEST` or `scenario/NAME`.
+    /// Such as `PROGRAM/TEST` or `scenario/NAME`.
     pub(super) name: String,
     pub(super) class: Class,
     /// The program and its arguments.
@@ -32,6 +33,8 @@ pub(super) struct QueuedJob {
     pub(super) variables: Vec<(&'static str, OsString)>,
     /// Text that the output must contain. A test program also succeeds if it runs no test.
     pub(super) proof: &'static str,
+    /// The scenario that it runs. Such a job has fewer inputs than the others.
+    pub(super) scenario: Option<String>,
 }
 
 #[derive(Debug)]
@@ -48,12 +51,14 @@ impl QueuedJob {
     /// Runs the job, behind the command `prefix`. A `limit` of zero means none.
     pub(super) fn run(&self, prefix: &[&str], limit: Duration) -> Result<JobResult> {
         let folder = tempfile::tempdir()?;
-        let mut command = Command::new("bash");
+        let mut command = command("bash");
+        command.args(["-c", MEASURED]).arg(folder.path());
+        // `timeout` also ends the processes that the job started, but takes them out of the reach
+        // of Ctrl-C. Without a limit they could then run for hours, and disturb a resumed run.
+        if !limit.is_zero() {
+            command.args(["timeout", "--kill-after=30", &limit.as_secs().to_string()]);
+        }
         command
-            .args(["-c", MEASURED])
-            .arg(folder.path())
-            // This also ends the processes that the job started.
-            .args(["timeout", "--kill-after=30", &limit.as_secs().to_string()])
             .args(prefix)
             .args(&self.line)
             .envs(self.variables.iter().cloned())
@@ -109,6 +114,7 @@ pub(super) mod tests {
             dir: ".".into(),
             variables: Vec::new(),
             proof: "done",
+            scenario: None,
         }
     }
 
@@ -133,6 +139,17 @@ pub(super) mod tests {
         let job = shell("job", "echo done; sleep 600");
         let result = job.run(&[], Duration::from_secs(1)).unwrap();
         assert!(result.has_timed_out && !result.has_passed, "{result:?}");
+    }
+
+    #[test]
+    #[ignore = "needs bash, timeout, /proc/self/exe"]
+    fn job_without_a_limit_stays_in_our_process_group() {
+        let group = |pid: &str| format!("$(sed 's/.*) //' /proc/{pid}/stat | cut -d ' ' -f 3)");
+        let (its, ours) = (group("$$"), group(&std::process::id().to_string()));
+        let job = shell("job", &format!("[ {its} -eq {ours} ] && echo done"));
+        for (limit, is_ours) in [(Duration::ZERO, true), (Duration::from_mins(1), false)] {
+            assert_eq!(job.run(&[], limit).unwrap().has_passed, is_ours);
+        }
     }
 
     #[test]

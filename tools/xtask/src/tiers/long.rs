@@ -1,19 +1,37 @@
-//! The steps of the long tier that are commands instead of tests.
+//! The jobs of the long tier that are no tests, and the resumption of a run.
+//!
+//! A *run* lasts from the draw of its fresh seeds until all jobs have passed, over any number of
+//! commands. So neither an interruption nor a repetition replaces a seed that fails.
 
 use std::{
+    ffi::OsString,
     fs,
-    hash::{BuildHasher, RandomState},
     io::Write,
+    ops::Range,
     path::Path,
-    process::Command,
+    process::{Command, Stdio},
+    slice, thread,
+    time::Duration,
 };
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 
-use crate::steps::Steps;
+use super::{
+    cache::{CacheScope, JobCache},
+    inputs::{SCENARIOS, is_measured},
+    job::{JobResult, QueuedJob},
+    marks::Marks,
+    program::data_variable,
+    queue::Class,
+    runner::{self, Runner},
+    scenarios,
+};
 
 /// As many as the example in docs/internals/testing.md runs.
 const FRESH_SEEDS: u64 = 2_000;
+
+/// Seeds of `whole` in one job. It then takes minutes, which an interruption can lose.
+const SEEDS_PER_JOB: u64 = 100;
 
 /// Enough for the rank test to notice a small loss of quality.
 const FRESH_SEEDS_PER_SAMPLE: u64 = 20;
@@ -26,87 +44,157 @@ const NO_SKIPS: [&str; 4] = [
     "OPUS_REQUIRE_TOOLS",
 ];
 
-/// Runs the steps with the programs that the release build of the tests left in `target`.
-pub(super) fn run(
-    root: &Path,
-    target: &Path,
-    steps: &mut Steps,
-    out: &mut impl Write,
-) -> Result<()> {
-    // The step's name shows the seeds, so that a failure can be replayed.
-    let first_seed = RandomState::new().hash_one(0) >> 32;
-    for line in testnet_lines(root, first_seed)? {
-        let mut command = Command::new(target.join("release/opus-testnet"));
-        command.args(line.split(' ')).current_dir(root);
-        if line.starts_with("internet") {
-            command.arg("--node").arg(target.join("release/opus-node"));
-            command.envs(NO_SKIPS.map(|name| (name, "1")));
-        }
-        steps.run_command(out, &format!("opus-testnet {line}"), &mut command)?;
-    }
-
-    // No other build enables the comparisons with gossipsub and zenoh.
-    let comparisons = ["check", "--package", "opus-bench", "--all-features"];
-    steps.run(root, out, "comparisons", &comparisons)?;
-
-    let benches = ["bench", "--workspace", "--bench", "*", "--no-fail-fast"];
-    steps.run(root, out, "benches", &benches)
+#[derive(Debug)]
+pub(super) struct LongRun {
+    marks: Marks,
+    cache: JobCache,
+    first_seed: u64,
 }
 
-/// The arguments of each run of `opus-testnet`.
-fn testnet_lines(root: &Path, first_seed: u64) -> Result<Vec<String>> {
-    let mut lines = Vec::new();
-    for name in toml_names(&root.join("testnet/scenarios"))? {
-        lines.push(format!("run testnet/scenarios/{name}.toml"));
+impl LongRun {
+    /// Continues the run whose marks are in `folder`, or begins one. Call this before the build.
+    pub(super) fn open(root: &Path, folder: &Path) -> Result<Self> {
+        let marks = Marks::open(folder)?;
+        let first_seed = marks.first_seed()?;
+        Ok(Self {
+            cache: JobCache::open(root, marks.clone(), CacheScope::Run { first_seed })?,
+            marks,
+            first_seed,
+        })
     }
 
-    let seeds = first_seed..first_seed + FRESH_SEEDS_PER_SAMPLE;
-    for sample in toml_names(&root.join("testnet/scenarios/samples"))? {
-        lines.push(match sample.strip_suffix(".ci") {
-            Some(name) => format!("run testnet/scenarios/{name}.toml --ci --seeds {seeds:?}"),
-            None => format!("run testnet/scenarios/{sample}.toml --seeds {seeds:?}"),
-        });
+    /// The scenarios, the cases of layer 7 and the benches, with these programs.
+    pub(super) fn jobs(&self, root: &Path, driver: &Path, node: &Path) -> Result<Vec<QueuedJob>> {
+        let mut jobs = scenario_jobs(root, driver, self.first_seed)?;
+        jobs.extend(case_jobs(root, driver, node)?);
+        for (name, line) in [
+            // No other build enables the comparisons with gossipsub and zenoh.
+            ("comparisons", "check --package opus-bench --all-features"),
+            ("benches", "bench --workspace --bench * --no-fail-fast"),
+        ] {
+            let line = ["cargo"].into_iter().chain(line.split(' '));
+            let line = line.map(OsString::from).collect();
+            jobs.push(alone(root, format!("cargo/{name}"), line));
+        }
+        Ok(jobs)
     }
 
-    let seeds = first_seed..first_seed + FRESH_SEEDS;
-    lines.push(format!(
-        "run testnet/scenarios/whole.toml --seeds {seeds:?}"
-    ));
+    /// Runs the jobs that have not passed yet, and lists all. Returns the results, and the number
+    /// of the other jobs. `is_whole`: the tier has no further job, so the run may end.
+    pub(super) fn resume(
+        mut self,
+        jobs: Vec<QueuedJob>,
+        is_whole: bool,
+        out: &mut impl Write,
+    ) -> Result<(Vec<JobResult>, usize)> {
+        let (total, jobs) = (jobs.len(), self.cache.skip(jobs)?);
+        let (left, seed) = (jobs.len(), self.first_seed);
+        writeln!(
+            out,
+            "== {left} of {total} jobs are left; fresh seeds begin at {seed}"
+        )?;
+        out.flush()?;
 
-    lines.push("internet".to_owned());
-    // These cases run only by name.
-    lines.push("internet town-cpu conference soak".to_owned());
-    Ok(lines)
+        let runner = Runner {
+            cores: thread::available_parallelism()?.get(),
+            yielding: &[],
+            limit: Duration::ZERO,
+            background_limit: Duration::ZERO,
+        };
+        let mark = |result: &JobResult| self.cache.record(slice::from_ref(result));
+        let results = runner.run(jobs, mark, out)?;
+        runner::print_summary(&results, out)?;
+        let skipped = self.cache.print_skipped(out)?;
+
+        if is_whole && results.iter().all(|result| result.has_passed) {
+            self.marks.forget_first_seed()?;
+        }
+        Ok((results, skipped))
+    }
 }
 
-/// The sorted names of the TOML files in `folder`, without their extension.
-pub(super) fn toml_names(folder: &Path) -> Result<Vec<String>> {
-    let mut names = Vec::new();
-    for entry in fs::read_dir(folder)? {
-        if let Some(name) = entry?.file_name().to_string_lossy().strip_suffix(".toml") {
-            names.push(name.to_owned());
-        }
+/// Each scenario at full size, and the fresh seeds. A name shows its seeds, for a replay.
+fn scenario_jobs(root: &Path, driver: &Path, first_seed: u64) -> Result<Vec<QueuedJob>> {
+    let mut jobs = Vec::new();
+    for name in scenarios::names(root)? {
+        jobs.push(scenarios::job(root, driver, &name, ""));
     }
 
-    names.sort();
-    Ok(names)
+    let fresh = |sample: &str, seeds: Range<u64>| {
+        let (name, size) = sample
+            .strip_suffix(".ci")
+            .map_or((sample, ""), |name| (name, "--ci"));
+        QueuedJob {
+            name: format!("seeds/{sample}/{seeds:?}"),
+            ..scenarios::job(root, driver, name, &format!("{size} --seeds {seeds:?}"))
+        }
+    };
+    for sample in scenarios::sample_names(root)? {
+        jobs.push(fresh(
+            &sample,
+            first_seed..first_seed + FRESH_SEEDS_PER_SAMPLE,
+        ));
+    }
+    for index in 0..FRESH_SEEDS / SEEDS_PER_JOB {
+        let first = first_seed + index * SEEDS_PER_JOB;
+        jobs.push(fresh("whole", first..first + SEEDS_PER_JOB));
+    }
+
+    for job in &mut jobs {
+        let name = job.scenario.as_ref().expect("all jobs run a scenario");
+        if is_measured(&fs::read_to_string(
+            root.join(format!("{SCENARIOS}/{name}.toml")),
+        )?) {
+            // Its bounds assume all cores, so it loses the final `--threads 1`.
+            job.class = Class::Alone;
+            job.line.truncate(job.line.len() - 2);
+        }
+    }
+    Ok(jobs)
+}
+
+/// One job for each case that the driver lists.
+fn case_jobs(root: &Path, driver: &Path, node: &Path) -> Result<Vec<QueuedJob>> {
+    let mut command = Command::new(driver);
+    command
+        .args(["internet", "--list"])
+        .stderr(Stdio::inherit());
+    let output = command.output().context("cannot list the cases")?;
+    let list = String::from_utf8(output.stdout)?;
+    ensure!(
+        output.status.success() && !list.is_empty(),
+        "cannot list the cases"
+    );
+
+    let cases = list.lines().filter_map(|line| line.split(' ').next());
+    let jobs = cases.map(|case| {
+        let line = vec![
+            driver.into(),
+            "internet".into(),
+            case.into(),
+            "--node".into(),
+            node.into(),
+        ];
+        let mut job = alone(root, format!("case/{case}"), line);
+        job.variables
+            .extend(NO_SKIPS.map(|name| (name, "1".into())));
+        job.proof = "PASS";
+        job
+    });
+    Ok(jobs.collect())
+}
+
+fn alone(root: &Path, name: String, line: Vec<OsString>) -> QueuedJob {
+    QueuedJob {
+        name,
+        class: Class::Alone,
+        line,
+        dir: root.to_owned(),
+        variables: data_variable().into_iter().collect(),
+        proof: "",
+        scenario: None,
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn runs_full_sizes_fresh_seeds_and_namespace_cases() {
-        let lines = testnet_lines(&crate::workspace::root().unwrap(), 7).unwrap();
-        for expected in [
-            "run testnet/scenarios/dicast-100k.toml",
-            "run testnet/scenarios/whole.toml --seeds 7..2007",
-            "run testnet/scenarios/fail.toml --seeds 7..27",
-            "run testnet/scenarios/fail.toml --ci --seeds 7..27",
-            "internet",
-        ] {
-            assert!(lines.iter().any(|line| line == expected), "{lines:?}");
-        }
-    }
-}
+mod tests;

@@ -1,9 +1,11 @@
 //! Remembers which hashes of inputs have passed on this machine.
 //!
-//! A mark is a file that is named after the hash, and holds the known misses of its run.
+//! A mark is a file that is named after the hash, and holds the known misses of its run. The long
+//! tier also keeps its first seed in the folder.
 
 use std::{
     fs,
+    hash::{BuildHasher, RandomState},
     io::Write,
     path::{Path, PathBuf},
 };
@@ -14,7 +16,9 @@ use tempfile::NamedTempFile;
 /// Enough for all scenarios of twenty versions of the protocols. The oldest marks are removed.
 const MARKS_MAX: usize = 2_000;
 
-#[derive(Debug)]
+const FIRST_SEED: &str = "first-seed";
+
+#[derive(Debug, Clone)]
 pub(super) struct Marks {
     folder: PathBuf,
 }
@@ -24,8 +28,28 @@ impl Marks {
         fs::create_dir_all(folder)
             .with_context(|| format!("cannot create {}", folder.display()))?;
         Ok(Self {
-            folder: folder.to_owned(),
+            folder: folder.canonicalize()?,
         })
+    }
+
+    pub(super) fn folder(&self) -> &Path {
+        &self.folder
+    }
+
+    /// The stored seed. Draws and stores one if there is none.
+    pub(super) fn first_seed(&self) -> Result<u64> {
+        let path = self.folder.join(FIRST_SEED);
+        if !path.exists() {
+            let seed = RandomState::new().hash_one(0) >> 32;
+            self.write(FIRST_SEED, &format!("{seed}\n"))?;
+        }
+        let seed = fs::read_to_string(&path)?.trim().parse::<u32>();
+        let seed = seed.with_context(|| format!("{} has no seed; delete it", path.display()))?;
+        Ok(seed.into())
+    }
+
+    pub(super) fn forget_first_seed(&self) -> Result<()> {
+        Ok(fs::remove_file(self.folder.join(FIRST_SEED))?)
     }
 
     /// The known misses of the run that passed with these inputs, if one did.
@@ -34,10 +58,17 @@ impl Marks {
     }
 
     pub(super) fn insert(&self, hash: &str, known_misses: &str) -> Result<()> {
-        let mut file = NamedTempFile::new_in(&self.folder)?;
-        file.write_all(known_misses.as_bytes())?;
-        file.persist(self.folder.join(hash))?;
+        self.write(hash, known_misses)?;
         self.keep_newest(MARKS_MAX)
+    }
+
+    /// After a crash or a power cut, the file is whole or absent.
+    fn write(&self, name: &str, text: &str) -> Result<()> {
+        let mut file = NamedTempFile::new_in(&self.folder)?;
+        file.write_all(text.as_bytes())?;
+        file.as_file().sync_all()?;
+        file.persist(self.folder.join(name))?;
+        Ok(())
     }
 
     fn keep_newest(&self, count: usize) -> Result<()> {

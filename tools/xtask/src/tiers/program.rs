@@ -169,6 +169,7 @@ impl TestProgram {
             dir: self.crate_dir.clone(),
             variables,
             proof: "test result: ok. 1 passed",
+            scenario: None,
         }
     }
 

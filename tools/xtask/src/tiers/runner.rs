@@ -24,10 +24,12 @@ pub(super) struct Runner {
 }
 
 impl Runner {
-    /// Runs all jobs, class by class and otherwise in the given order. Prints each as it ends.
+    /// Runs all jobs, class by class and otherwise in the given order. As each ends, calls `on_end`
+    /// and prints it.
     pub(super) fn run(
         &self,
         mut pending: Vec<QueuedJob>,
+        mut on_end: impl FnMut(&JobResult) -> Result<()>,
         out: &mut impl Write,
     ) -> Result<Vec<JobResult>> {
         pending.sort_by_key(|job| job.class);
@@ -50,6 +52,7 @@ impl Runner {
                 running.swap_remove(position.expect("the job was running"));
 
                 let result = result?;
+                on_end(&result)?;
                 print_result(&result, out)?;
                 results.push(result);
             }
@@ -139,7 +142,7 @@ mod tests {
         };
 
         let mut out = Vec::new();
-        let results = runner.run(jobs, &mut out).unwrap();
+        let results = runner.run(jobs, |_| Ok(()), &mut out).unwrap();
         print_summary(&results, &mut out).unwrap();
 
         let names: Vec<&str> = results.iter().map(|result| &*result.name).collect();

@@ -11,14 +11,14 @@ const CONFIG: &str = "[source.crates-io]\nreplace-with = 'folder'\n\
 
 const RUN: &str = "use opus_lab::{TreeReport, TreeView};\nuse opus_sim::Scenario;\n";
 
-struct Workspace {
+pub(in crate::tiers) struct Workspace {
     folder: TempDir,
     host: HostFacts,
     arguments: Vec<String>,
 }
 
 impl Workspace {
-    fn new() -> Self {
+    pub(in crate::tiers) fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let host = HostFacts {
             versions: b"rustc 1".to_vec(),
@@ -60,15 +60,18 @@ impl Workspace {
         self.append(&format!("{dir}/src/lib.rs"), "");
     }
 
-    fn append(&self, file: &str, text: &str) {
+    pub(in crate::tiers) fn root(&self) -> PathBuf {
+        self.folder.path().canonicalize().unwrap()
+    }
+
+    pub(in crate::tiers) fn append(&self, file: &str, text: &str) {
         let file = self.folder.path().join(file);
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         fs::write(&file, fs::read_to_string(&file).unwrap_or_default() + text).unwrap();
     }
 
     fn hash(&self) -> Option<String> {
-        let root = self.folder.path().canonicalize().unwrap();
-        let inputs = Inputs::read(&root, &self.host).unwrap();
+        let inputs = Inputs::read(&self.root(), &self.host).unwrap();
         inputs.hash("one", &self.arguments).unwrap()
     }
 
