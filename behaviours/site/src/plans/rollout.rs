@@ -47,7 +47,7 @@ pub(super) struct SentPlan {
 }
 
 impl Rollout {
-    /// Starts distributing a plan for `flows`, unless the nodes' current parts are equivalent.
+    /// Starts distributing a plan for `flows`, unless it is empty or equivalent to the current one.
     pub(super) fn offer(
         &mut self,
         ctx: &mut Ctx,
@@ -68,10 +68,14 @@ impl Rollout {
         for part in parts.values_mut() {
             part.epoch = epoch;
         }
-        let unacknowledged = parts
+        let unacknowledged: BTreeSet<_> = parts
             .keys()
             .flat_map(|&id| flows.iter().map(move |&flow| (id, flow)))
             .collect();
+        // No acknowledgement would end its distribution, which holds up the next job.
+        if unacknowledged.is_empty() {
+            return;
+        }
         let next = SentPlan {
             epoch,
             parts,
@@ -103,11 +107,9 @@ impl Rollout {
         BTreeSet::new()
     }
 
-    /// Gives the next plan more time if it waits for `peer` alone. A plan without any path waits
-    /// for nobody, and must time out to make way for another.
+    /// Gives the next plan more time if it waits for `peer` alone.
     pub(super) fn extend_timeout(&mut self, now: Time, peer: NodeId) {
         if let Some(next) = &mut self.next
-            && !next.unacknowledged.is_empty()
             && next.unacknowledged.iter().all(|&(id, _)| id == peer)
         {
             next.first_sent = now;
@@ -289,10 +291,11 @@ fn heads<'a>(part: &Install, links: impl Iterator<Item = &'a u8>) -> Vec<Option<
 
 #[cfg(test)]
 mod tests {
-    use opus_core::{OverlayId, pack::Few};
+    use opus_core::{Contact, OverlayId, Seed, pack::Few};
     use opus_relay::{FlowId, PrimaryLink};
 
     use super::*;
+    use crate::Config;
 
     /// Returns a part that sends to `peers`, with the last one as standby.
     fn part(peers: &[u32], lazy: bool) -> Install {
@@ -333,7 +336,7 @@ mod tests {
     #[test]
     fn only_a_plan_that_awaits_the_peer_gets_more_time() {
         let (node, now) = (NodeId::from_index, Time::from_secs(4));
-        for (awaited, since) in [(&[1][..], now), (&[1, 2], Time::ZERO), (&[], Time::ZERO)] {
+        for (awaited, since) in [(&[1][..], now), (&[1, 2], Time::ZERO)] {
             let next = SentPlan {
                 epoch: 1,
                 parts: BTreeMap::new(),
@@ -350,6 +353,25 @@ mod tests {
 
             rollout.extend_timeout(now, node(1));
             assert_eq!(rollout.next().unwrap().first_sent, since, "{awaited:?}");
+        }
+    }
+
+    #[test]
+    fn plan_without_a_path_is_not_distributed() {
+        let me = NodeId::from_index(0);
+        let mut ctx = Ctx::new(Config::default(), Contact::bare(me), 1, Seed::new(1));
+        let mut rollout = Rollout::default();
+        for (parts, is_distributed) in [(vec![], false), (vec![(me, part(&[1], false))], true)] {
+            let planned = Planned {
+                number: 1,
+                parts: parts.into_iter().collect(),
+                paths: PlannedPaths::default(),
+                forecasts: Vec::new(),
+                aim: None,
+            };
+
+            rollout.offer(&mut ctx, Time::ZERO, 1, planned, BTreeSet::from([0]));
+            assert_eq!(rollout.next().is_some(), is_distributed);
         }
     }
 
