@@ -20,8 +20,8 @@ const PATIENCE: Duration = Duration::from_millis(700);
 const PATIENCE_LONG: Duration = Duration::from_secs(3);
 /// Fewer missing frames may just be the lost end of a stream.
 const LAG_FRAMES_MIN: u64 = 3;
-/// Percentage points by which a starved member misses more than its grandparent.
-const MISSED_POINTS: u8 = 10;
+/// Percentage points from which one member misses clearly more than another.
+pub(crate) const MISSED_POINTS: u8 = 10;
 /// A pause of the node's reports from which a stream is silent: one report is missing.
 const SILENCE: Duration = Duration::from_millis(400);
 /// The same for a stream of lone frames, which pauses after each. Earlier queries would outnumber

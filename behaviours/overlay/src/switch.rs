@@ -222,6 +222,12 @@ impl Switches {
             failed: search.and_then(ParentSearch::avoided),
             starved: is_starved.then(|| tree.branch_size()),
             stranded: tree.stranded(local.now),
+            missed: match kind {
+                OfferKind::Orphan => None,
+                OfferKind::Cheaper | OfferKind::Violator | OfferKind::Turned => {
+                    tree.feed().missed_peak(local.now)
+                }
+            },
         };
         cx.set_timer(Timer::Switch, deadline);
         cx.send(target, Body::Offer(Box::new(offer)));

@@ -255,6 +255,7 @@ fn offer(draw: &mut Draw<'_>) -> ParentOffer {
         urgent: draw.flag(),
         failed: draw.flag().then(|| draw.node()),
         stranded: draw.maybe(Draw::any),
+        missed: draw.maybe(Draw::any),
     }
 }
 

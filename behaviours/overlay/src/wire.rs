@@ -203,6 +203,10 @@ pub struct ParentOffer {
     /// Present if that parent starves the sender: the size of the sender's branch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub starved: Option<u32>,
+    /// Present if the sender has frames, and leaves its parent by choice: the highest percentage
+    /// that it has missed recently.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missed: Option<u8>,
 }
 
 /// A request that an ancestor of the new parent approve a parent switch.
@@ -310,7 +314,7 @@ pub enum Reason {
     Stale,
     /// The path would exceed [`HOPS_MAX`].
     Depth,
-    /// The refusing member is cut off from the root.
+    /// The refusing member is cut off from the root, or misses more of its frames than the sender.
     NoRoot,
     /// The refusing node is not a member, or the claim did not come from its child.
     NotMember,

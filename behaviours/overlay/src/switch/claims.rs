@@ -5,6 +5,7 @@ use opus_core::{Contact, NodeId};
 use super::{RESERVATION, SwitchOutcome, Switches};
 use crate::{
     ctx::Ctx,
+    starvation::MISSED_POINTS,
     tree::Child,
     wire::{
         Body, HOPS_MAX, OfferKind, ParentOffer, Pressure, Reason, SwitchClaim, SwitchDecision,
@@ -28,10 +29,16 @@ impl Switches {
         let tree = &*cx.tree;
         let is_orphan = offer.kind == OfferKind::Orphan;
         let delay_us = tree.delay_us();
+        let is_below_failure = offer.failed.is_some_and(|id| tree.has_ancestor(id));
+        // A member must not trade a working parent for one that cannot feed it.
+        let receives_worse = offer
+            .missed
+            .zip(tree.feed().missed_peak(cx.local.now))
+            .is_some_and(|(theirs, own)| own >= theirs.saturating_add(MISSED_POINTS));
+
         if tree.has_ancestor(from) {
             Err(Reason::Loop)
-        } else if !tree.is_rooted(cx.local) || offer.failed.is_some_and(|id| tree.has_ancestor(id))
-        {
+        } else if !tree.is_rooted(cx.local) || is_below_failure || receives_worse {
             Err(Reason::NoRoot)
         } else if self.is_pending() {
             Err(Reason::Busy)

@@ -144,6 +144,7 @@ fn offer() -> ParentOffer {
         full: true,
         moving: true,
         stranded: Some(7),
+        missed: Some(3),
         urgent: true,
         failed: Some(NODE),
         starved: Some(8),

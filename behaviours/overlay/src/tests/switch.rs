@@ -1,5 +1,7 @@
 //! Tests of the parent switch protocol on a single machine: node 1, with parent 0 and child 2.
 
+use std::time::Duration;
+
 use opus_core::{
     Input, NodeId, Output, Seed, Time,
     testing::{feed, fire_until, messages},
@@ -7,7 +9,7 @@ use opus_core::{
 
 use super::{OVERLAY, contact, id, machine};
 use crate::{
-    Command, Event, Message, Overlay,
+    Command, Event, FlowProgress, Message, Overlay,
     wire::{
         Body, Down, Gossip, GossipEntry, Heartbeat, Hop, Leave, LeaveReason, OfferKind,
         ParentOffer, Pressure, Purpose, Reason, SwitchClaim, SwitchDecision, SwitchReply,
@@ -19,12 +21,14 @@ const NOW: Time = Time::from_secs(1);
 
 struct Bench {
     machine: Overlay,
+    now: Time,
 }
 
 impl Bench {
     fn new() -> Self {
         let mut bench = Self {
             machine: machine(Seed::new(1), 1, 0),
+            now: NOW,
         };
         bench.feed(Input::Command(super::join_tree()));
         for peer in 0..10 {
@@ -43,7 +47,7 @@ impl Bench {
     }
 
     fn feed(&mut self, input: Input<Command, Message>) -> Vec<Output<Message, Event>> {
-        feed(&mut self.machine, NOW, input)
+        feed(&mut self.machine, self.now, input)
     }
 
     fn measured(&mut self, peer: usize, rtt_us: u32) {
@@ -141,6 +145,7 @@ pub(super) fn parent_offer(kind: OfferKind, leaf: bool) -> ParentOffer {
         urgent: false,
         failed: None,
         stranded: None,
+        missed: None,
     }
 }
 
@@ -246,6 +251,41 @@ fn refuses_stale_claim_and_sends_current_delay() {
     assert_eq!(refusal(&sent), Some((id(2), Reason::Stale)));
     let is_heartbeat = |(to, body): &(NodeId, Body)| *to == id(2) && matches!(body, Body::Beat(_));
     assert!(sent.iter().any(is_heartbeat));
+}
+
+#[test]
+fn member_that_misses_frames_attracts_only_those_that_are_no_better_off() {
+    let rows = [
+        (Some(0), Some((id(6), Reason::NoRoot))),
+        (Some(25), None),
+        (None, None),
+    ];
+    for (missed, expected) in rows {
+        let mut bench = Bench::new();
+        // The node misses 30 % of the frames.
+        for step in 0..3 {
+            let progress = FlowProgress {
+                flow: 1,
+                top: 10 * step,
+                in_time: Some(7 * step),
+                bytes: 7_000 * step,
+            };
+            let report = Command::Progress {
+                overlay: OVERLAY,
+                progress,
+                deadline: Some(Duration::from_secs(2)),
+            };
+            bench.now = NOW + Duration::from_millis(500 * step);
+            bench.feed(Input::Command(report));
+        }
+
+        let offer = ParentOffer {
+            missed,
+            ..parent_offer(OfferKind::Cheaper, true)
+        };
+        let sent = bench.from(6, Body::Offer(Box::new(offer)));
+        assert_eq!(refusal(&sent), expected, "{missed:?}");
+    }
 }
 
 #[test]

@@ -29,6 +29,8 @@ pub(crate) struct Feed {
     bytes: u64,
     /// Percent of the frames that were missed in the last periods, newest first.
     missed: [u8; 3],
+    /// The highest value of [`Self::missed`] within [`REPORTED_FOR`], and its time.
+    peak: (u8, Time),
     /// Mean payload of a frame; `None` before the first one.
     frame_bytes: Option<u64>,
 }
@@ -81,6 +83,9 @@ impl Feed {
         });
         self.missed.rotate_right(1);
         self.missed[0] = u8::try_from(missed * 100 / due).unwrap_or(100);
+        if self.missed() >= self.peak.0 || now.since(self.peak.1) > REPORTED_FOR {
+            self.peak = (self.missed(), now);
+        }
     }
 
     /// Forgets the misses, which the previous parent has caused.
@@ -108,6 +113,12 @@ impl Feed {
     /// The percentage that both of the last two periods have missed. One alone may be an outage.
     pub(crate) fn missed(&self) -> u8 {
         self.missed[0].min(self.missed[1])
+    }
+
+    /// The highest recent value of [`Self::missed`], under any parent, because the cause may be the
+    /// member's own line. `None` without recent frames.
+    pub(crate) fn missed_peak(&self, now: Time) -> Option<u8> {
+        self.report(now).map(|_| self.peak.0)
     }
 
     /// The report for other members. Its misses are the worst recent ones, so that a loss further
