@@ -119,12 +119,11 @@ fn check_bounds<K: ScenarioKind>(name: &str) -> usize {
 }
 
 /// Samples that are not stored, because each of their 40 seeds would take about a minute or more.
-const FLOOR_ONLY: [&str; 6] = [
+const FLOOR_ONLY: [&str; 5] = [
     "dicast-10k.ci.toml",
     "dicast-10k.toml",
     "dicast-hostile.toml",
     "dicast-partition.toml",
-    "trust-complaints.toml",
     "trust-forged.toml",
 ];
 

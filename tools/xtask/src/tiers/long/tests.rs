@@ -155,14 +155,14 @@ fn runs_full_sizes_and_fresh_seeds() {
         ("scenario/town", Class::Background, "town.toml --threads 1"),
         ("scenario/dicast-100k", Class::Alone, "dicast-100k.toml"),
         (
-            "seeds/fail/7..27",
+            "seeds/live-shed/7..27",
             Class::Background,
-            "fail.toml --seeds 7..27 --threads 1",
+            "live-shed.toml --seeds 7..27 --threads 1",
         ),
         (
-            "seeds/fail.ci/7..27",
+            "seeds/live-shed.ci/7..27",
             Class::Background,
-            "fail.toml --ci --seeds 7..27 --threads 1",
+            "live-shed.toml --ci --seeds 7..27 --threads 1",
         ),
         (
             "seeds/whole/1907..2007",
