@@ -26,6 +26,8 @@ async fn pair_with_timed_streams() -> (Node, Node) {
 
     a.command(Command::Dial(b.id())).await;
     a.until_event(Event::Connected(b.id())).await;
+    // A connection's task can deliver frames before the swarm has reported its channel.
+    b.until_event(Event::Connected(a.id())).await;
 
     // The pipe keeps nothing for a late reader, and `b` starts to read with the first substream.
     a.plane.send(b.id(), frames(0..1));
