@@ -107,7 +107,9 @@ export interface Attachment extends AsyncDisposable {
 export interface Publisher extends Attachment {
   /**
    * Sends a message of up to 1 MiB to all receivers, or only `to` one member. Text is sent as
-   * UTF-8. Messages leave in call order. Waits while the network is full or the node restarts.
+   * UTF-8. Messages leave in call order. Resolves when the message is in the outbox; its errors
+   * come at a later call. Waits while the outbox is full or the node restarts, and for the reply if
+   * `to` is set.
    */
   send(
     data: string | ArrayBuffer | ArrayBufferView,

@@ -24,6 +24,13 @@ function isTransient(error) {
   return error instanceof NodeGone || isRefusal;
 }
 
+/** The open attachments that may send. */
+const senders = new Set();
+
+process.on("exit", () => {
+  for (const sender of senders) sender.drain();
+});
+
 /** An attachment on one connection. */
 class Session {
   constructor(connection, att, id, changed, resumedAt) {
@@ -85,6 +92,18 @@ class Attachment {
     this.#attachedAt = performance.now();
     this.#session = await patiently(this.#options.patience, () => this.#attach());
     this.#run().catch((error) => this.#fail(error));
+    if (["source", "peer"].includes(this.#params.as)) senders.add(this);
+  }
+
+  /** Gives the outbox to the node, when the program ends without `close`. */
+  drain() {
+    try {
+      if (this.#outbox.deferred > 0) this.#outbox.drain(this.#session);
+    } catch (error) {
+      const loss = `the last ${this.#outbox.deferred} messages to ${this.app} may be lost`;
+      console.error(`opus-ipc: ${loss}: ${(this.#error ?? error).message}`);
+      process.exitCode ||= 1;
+    }
   }
 
   async send(data, { to } = {}) {
@@ -97,7 +116,8 @@ class Attachment {
     if (this.#closing) throw this.#closed();
     if (this.#error) throw this.#error;
     this.#hasSent ||= !id;
-    await this.#outbox.push(bytes, id);
+    const wait = this.#outbox.send(bytes, id);
+    if (wait) await wait;
   }
 
   async flush() {
@@ -173,6 +193,7 @@ class Attachment {
       await this.flush();
     } finally {
       this.#fail(this.#closed());
+      senders.delete(this);
       this.#inbox.messages = [];
       // The reply means that another program can become the source.
       const timer = setTimeout(() => this.#connection?.close(), DETACH_MS);
@@ -252,6 +273,8 @@ class Attachment {
     await Promise.allSettled(jobs);
     outbox.rewind();
     if (cause && !isTransient(cause)) throw cause;
+    // It has been so for `patience`.
+    if (cause?.code === "busy") this.#fail(cause);
   }
 
   /** Returns or throws when the attachment ends. */
@@ -268,9 +291,11 @@ class Attachment {
     const { number, result } = session.connection.start("frames.recv", params, (item) => {
       credit -= 1;
       this.#inbox.push(item);
+    });
+    session.connection.onRead = () => {
       this.#grant();
       this.#changed.notify();
-    });
+    };
     this.#grant = (least = 0) => {
       const more = Math.max(this.#inbox.room(), least) - credit;
       if (more < CREDIT_STEP && !(more > 0 && credit === 0)) return;
@@ -361,7 +386,7 @@ class Attachment {
 
 /** Copies the data, because the caller may reuse its buffer before a message is sent again. */
 function toBytes(data) {
-  if (typeof data === "string") return Buffer.from(data);
+  if (typeof data === "string" || data instanceof Uint8Array) return Buffer.from(data);
   if (data instanceof ArrayBuffer) return Buffer.from(new Uint8Array(data));
   if (!ArrayBuffer.isView(data)) throw new TypeError("a message must be a string or bytes");
   return Buffer.from(new Uint8Array(data.buffer, data.byteOffset, data.byteLength));

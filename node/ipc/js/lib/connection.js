@@ -36,6 +36,7 @@ class Signal {
   #waiters = [];
 
   notify() {
+    if (this.#waiters.length === 0) return;
     for (const resolve of this.#waiters.splice(0)) resolve();
   }
 
@@ -58,20 +59,29 @@ class Connection {
   constructor(wire) {
     this.wire = wire;
     this.lost = undefined;
+    /** Called after the items of each read. */
+    this.onRead = () => {};
     wire.socket.unref();
-    this.#read().catch((error) => this.close(error));
+    wire.wake = () => {
+      while (this.read());
+    };
+    wire.wake();
   }
 
-  /** Sends a request. Returns its number and the promise of its result. */
-  start(method, params, onItem) {
+  /** Sends a request, and returns its number. `call` has `resolve`, `reject` and `onItem`. */
+  begin(method, params, call) {
     if (this.lost) throw this.lost;
     const number = ++this.#number;
     this.wire.write(Kind.REQ, number, method, params);
     this.wire.socket.ref();
-    const result = new Promise((resolve, reject) => {
-      this.#calls.set(number, { resolve, reject, onItem });
-    });
-    return { number, result };
+    this.#calls.set(number, call);
+    return number;
+  }
+
+  /** Sends a request. Returns its number and the promise of its result. */
+  start(method, params, onItem) {
+    const { promise: result, resolve, reject } = Promise.withResolvers();
+    return { number: this.begin(method, params, { resolve, reject, onItem }), result };
   }
 
   async call(method, params) {
@@ -98,20 +108,29 @@ class Connection {
     return call;
   }
 
-  async #read() {
-    for (;;) {
-      const [kind, number, body] = await this.wire.read();
-      if (kind === Kind.ERR && number === 0) {
-        throw new Interrupted(`the node closed the connection: ${new Refused(body).message}`);
-      }
-      const call = this.#calls.get(number);
-      if (!call) continue;
-      if (kind === Kind.ITEM && call.onItem) call.onItem(body);
-      else if (kind === Kind.ITEM) this.cancel(number);
-      else if (kind === Kind.ERR || (kind === Kind.END && body.code)) {
-        this.#take(number).reject(new Refused(body));
-      } else this.#take(number).resolve(body);
+  /** Handles the frames that have arrived. Returns whether more may have. */
+  read() {
+    try {
+      if (this.lost || !this.wire.take((frame) => this.#onFrame(frame))) return false;
+      this.onRead();
+      return true;
+    } catch (error) {
+      this.close(error);
+      return false;
     }
+  }
+
+  #onFrame([kind, number, body]) {
+    if (kind === Kind.ERR && number === 0) {
+      throw new Interrupted(`the node closed the connection: ${new Refused(body).message}`);
+    }
+    const call = this.#calls.get(number);
+    if (!call) return;
+    if (kind === Kind.ITEM && call.onItem) call.onItem(body);
+    else if (kind === Kind.ITEM) this.cancel(number);
+    else if (kind === Kind.ERR || (kind === Kind.END && body.code)) {
+      this.#take(number).reject(new Refused(body));
+    } else this.#take(number).resolve(body);
   }
 }
 

@@ -26,6 +26,8 @@ class Inbox {
   #latest;
   #bytes = 0;
   #tracks = new Map();
+  /** The last entry of `#tracks`. */
+  #newest;
   #last;
 
   /** `last`: the number of kept messages that were requested. */
@@ -155,13 +157,14 @@ class Inbox {
   }
 
   #track(source, toMe, at) {
+    if (this.#newest?.toMe === toMe && this.#newest.src.equals(source)) return this.#newest;
     const key = keyOf(source, toMe);
     let track = this.#tracks.get(key);
     track ??= { src: Buffer.from(source), toMe, seq: at - 1n, gap: false, parts: [], size: 0 };
     this.#tracks.delete(key);
     this.#tracks.set(key, track);
     if (this.#tracks.size > TRACKS_MAX) this.#tracks.delete(this.#tracks.keys().next().value);
-    return track;
+    return (this.#newest = track);
   }
 }
 

@@ -3,11 +3,17 @@
 
 const { randomBytes } = require("node:crypto");
 const { setTimeout: sleep } = require("node:timers/promises");
+const { isMainThread } = require("node:worker_threads");
 const { LOOKUP_MS, RETRY_MS } = require("./connection.js");
 const { Interrupted, Refused } = require("./errors.js");
+const { sleepSync } = require("./wire.js");
 
 // Waiting messages share a call, up to these limits.
 const [BATCH_MAX, BATCH_BYTES_MAX] = [256, 512 << 10];
+// `send` returns before the node has a message, while less than this is on its way there.
+const [DEFERRED_MAX, DEFERRED_BYTES_MAX] = [1024, BATCH_BYTES_MAX];
+// A loop of sends lets the event loop write this often, and waits at most as long for it.
+const TURN_MS = 1;
 // Sending pauses while this much is unacknowledged.
 const [KEPT_MAX, KEPT_BYTES_MAX] = [16_384, 16 << 20];
 // Pause between flushes.
@@ -27,6 +33,15 @@ function hasEnded(error, to) {
 /** Messages on their way. It outlives sessions; `sendAll` and `confirmAll` serve one each. */
 class Outbox {
   isComplete = true;
+  /** Messages whose `send` has returned, and that no node has accepted. */
+  deferred = 0;
+  #deferredBytes = 0;
+  #mayDefer = false;
+  #turnAt = 0;
+  /** The generator of `#sendNext`, whether its call is in flight, and then that call's outcome. */
+  #job;
+  #isCalling = false;
+  #outcome;
   #patienceMs;
   #changed;
   #count = 0;
@@ -46,6 +61,24 @@ class Outbox {
 
   constructor(patience, changed) {
     [this.#patienceMs, this.#changed] = [patience * 1000, changed];
+  }
+
+  /** Queues a message. Returns what its sender must wait for, if anything. */
+  send(data, to) {
+    const isFull = this.deferred >= DEFERRED_MAX || this.#deferredBytes >= DEFERRED_BYTES_MAX;
+    if (to || isFull || !this.#mayDefer) return this.push(data, to);
+    this.deferred += 1;
+    this.#deferredBytes += data.length;
+    const message = { number: ++this.#count, data, isDeferred: true, again: undefined };
+    if (this.#waiting.push(message) === 1) this.#changed.notify();
+    return performance.now() < this.#turnAt ? undefined : this.#turn(message);
+  }
+
+  /** A program that computes between its sends would hold them back. */
+  async #turn(message) {
+    this.#turnAt = performance.now() + TURN_MS;
+    await this.#changed.until(() => message.again, TURN_MS);
+    this.#turnAt = performance.now() + TURN_MS;
   }
 
   /** Queues a message. Resolves when the node has accepted it. */
@@ -77,6 +110,7 @@ class Outbox {
 
   /** Queues the unacknowledged messages again, after the end of a session. */
   rewind() {
+    [this.#mayDefer, this.#job, this.#outcome] = [false, undefined, undefined];
     [this.#waiting, this.#kept, this.#keptBytes] = [this.#kept.concat(this.#waiting), [], 0];
     this.#offset = this.#waiting.find(({ offset }) => offset !== undefined)?.offset ?? this.#offset;
     this.#isMarked = false;
@@ -99,11 +133,44 @@ class Outbox {
   }
 
   async sendAll(session) {
+    // A worker may end without running its exit handlers.
+    this.#mayDefer = isMainThread;
+    const hasNext = () => this.#waiting.length > 0 && this.#fill() < 1;
     for (;;) {
-      await session.until(() => this.#waiting.length > 0 && this.#fill() < 1);
-      await this.#sendNext(session);
+      await session.until(() => !this.#isCalling && (this.#job || hasNext()));
+      const pause = this.#step(session);
+      if (pause) await sleep(pause);
       this.#changed.notify();
     }
+  }
+
+  /** Gives the deferred messages to the node. It blocks, and needs no event loop. */
+  drain(session) {
+    const { connection } = session;
+    if (connection.lost) throw connection.lost;
+    connection.wire.block(this.#patienceMs);
+    while (this.deferred > 0) {
+      while (this.#isCalling) connection.read();
+      sleepSync(this.#step(session));
+    }
+  }
+
+  /** Runs the job up to its next call, or its end. Returns the pause that it needs. */
+  #step(session) {
+    const [job, outcome] = [this.#job ?? this.#sendNext(session), this.#outcome];
+    [this.#job, this.#outcome] = [undefined, undefined];
+    const { done, value } = outcome instanceof Error ? job.throw(outcome) : job.next(outcome);
+    if (done) return 0;
+    this.#job = job;
+    if (typeof value === "number") return value;
+    const end = (outcome) => {
+      [this.#isCalling, this.#outcome] = [false, outcome];
+      this.#changed.notify();
+    };
+    const params = { att: session.att, ...value };
+    session.connection.begin("frames.send", params, { resolve: end, reject: end });
+    this.#isCalling = true;
+    return 0;
   }
 
   async confirmAll(session) {
@@ -151,7 +218,8 @@ class Outbox {
     return end < 0 ? head : head.slice(0, Math.max(end, 1));
   }
 
-  async #sendNext(session) {
+  /** Yields the params of a `frames.send`, and gets its outcome; or yields a pause. */
+  *#sendNext(session) {
     const step = session.wire.welcome.limits.payload;
     const batch = this.#batch(step);
     const { data, to, last, again } = batch[0];
@@ -162,15 +230,16 @@ class Outbox {
     if (!to) batch.forEach((message, index) => (message.offset = start + index));
     try {
       for (; at + step < data.length; at += step) {
-        await this.#send(session, { data: [data.subarray(at, at + step)], to, again, more: true });
+        yield* this.#send(session, { data: [data.subarray(at, at + step)], to, again, more: true });
       }
-      const rest = batch.map((it) => it.data.subarray(at));
-      let seq = (await this.#send(session, { data: rest, to, again, last })) - BigInt(batch.length);
-      for (const message of to ? [] : batch) {
-        message.sent = { src: session.id, seq: seq++, at: performance.now() };
-      }
+      const rest = at > 0 ? [data.subarray(at)] : batch.map((it) => it.data);
+      const end = yield* this.#send(session, { data: rest, to, again, last });
+      // A flush confirms whole batches.
+      if (!to) batch.at(-1).sent = { src: session.id, seq: end - 1n, at: performance.now() };
     } catch (error) {
       if (!(error instanceof Refused)) throw error;
+      // No `send` can report the hole, so the later messages must not pass these.
+      if (!to && batch.some(({ caller }) => !caller)) throw error;
       refusal = error;
       if (!to && (again || this.#offset !== start)) this.#beginStream();
       if (at > 0 && error.code !== "not_found") {
@@ -184,11 +253,11 @@ class Outbox {
   }
 
   /** Returns the sequence number after the last frame, once the node has accepted all. */
-  async #send(session, params) {
+  *#send(session, params) {
     for (const began = performance.now(); ; ) {
       try {
         const mark = this.#isMarked || params.to ? undefined : this.#mark();
-        const { seq, n } = await session.call("frames.send", { ...params, mark });
+        const { seq, n } = yield { ...params, mark };
         if (n > 0 && !params.to) [this.#offset, this.#isMarked] = [this.#offset + n, true];
         const before = BigInt(seq) - 1n;
         if (!params.to) this.#settled ??= { src: session.id, seq: before, at: performance.now() };
@@ -201,12 +270,17 @@ class Outbox {
         const isEarly = performance.now() - session.resumedAt < LOOKUP_MS;
         const isUnknown = ["not_found", "unavailable"].includes(error.code);
         if (!isBusy && !(isEarly && isUnknown)) throw error;
-        await sleep(Math.min(error.retryMs || RETRY_MS, 1000));
+        yield Math.min(error.retryMs || RETRY_MS, 1000);
       }
     }
   }
 
   #finish(message, refusal) {
+    if (message.isDeferred) {
+      message.isDeferred = false;
+      this.deferred -= 1;
+      this.#deferredBytes -= message.data.length;
+    }
     if (!refusal && (this.isComplete || message.to)) {
       this.#kept.push(message);
       this.#keptBytes += message.data.length;

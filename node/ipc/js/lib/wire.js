@@ -2,6 +2,7 @@
 "use strict";
 
 const { once } = require("node:events");
+const fs = require("node:fs");
 const net = require("node:net");
 const os = require("node:os");
 const path = require("node:path");
@@ -12,6 +13,7 @@ const { Encoder } = require("./linked.js").loadCbor();
 const Kind = { HELLO: 0, REQ: 1, RES: 2, ERR: 3, ITEM: 4, END: 5, CREDIT: 6, CANCEL: 7 };
 const FRAME_BYTES_MAX = 1 << 20;
 const HANDSHAKE_MS = 10_000;
+const READ_BYTES = 64 << 10;
 
 // opus-ipc has no tags, which cbor-x would use for records and byte arrays.
 const cbor = new Encoder({
@@ -60,6 +62,20 @@ const widen = (it) => (Number.isSafeInteger(it) && Math.abs(it) >= 2 ** 31 ? Big
 const narrow = (it) =>
   typeof it === "bigint" && Number.isSafeInteger(Number(it)) ? Number(it) : it;
 
+function decode(bytes) {
+  const frame = cbor.decode(bytes);
+  const body = frame?.[2];
+  // The item of `frames.recv` is too frequent to be copied.
+  if (frame?.[0] !== Kind.ITEM || !Array.isArray(body)) return mapScalars(frame, narrow);
+  for (let at = 0; at < body.length; at++) body[at] = mapScalars(body[at], narrow);
+  return frame;
+}
+
+/** Blocks the thread. */
+function sleepSync(ms) {
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+}
+
 /** Returns the major, minor and patch number as a text that sorts as they do. */
 function sortable(version) {
   const numbers = version.match(/\d+/g) ?? [];
@@ -68,6 +84,13 @@ function sortable(version) {
 
 /** A socket that carries frames of opus-ipc/1. */
 class Wire {
+  /** The start of the next frame. */
+  #rest = Buffer.alloc(0);
+  /** The blocks since the socket last had nothing to write. */
+  #written = [];
+  /** Set by `block`. */
+  #patienceMs;
+
   constructor(socket, at) {
     this.socket = socket;
     this.path = at;
@@ -127,16 +150,85 @@ class Wire {
       const msg = `the request has ${item.length} bytes; the limit is 1 MiB`;
       throw new Refused({ code: "too_large", msg });
     }
-    if (this.socket.writable) this.socket.write(block(item));
+    if (!this.socket.writable) return;
+    if (this.#patienceMs) return this.#writeSync(block(item));
+    this.#written.push(block(item));
+    this.socket.write(this.#written.at(-1), () => {
+      if (this.socket.writableLength === 0) this.#written = [];
+    });
   }
 
+  /** Makes `write` and `take` wait for the socket, because the event loop has ended. */
+  block(patienceMs) {
+    const { socket } = this;
+    this.#patienceMs = Math.max(patienceMs, HANDSHAKE_MS);
+    // Node.js has no public way to the descriptor, or to the bytes that the kernel has taken.
+    const { bytesWritten, writeQueueSize } = socket._handle;
+    const unsent = socket.bytesWritten - bytesWritten + writeQueueSize;
+    if (unsent > 0) this.#writeSync(Buffer.concat(this.#written).subarray(-unsent));
+  }
+
+  /** Calls `onFrame` for each frame that has arrived. Returns whether any bytes have. */
+  take(onFrame) {
+    const chunk = this.socket.read() ?? (this.#patienceMs && this.#readSync());
+    if (!chunk) {
+      if (this.socket.readableEnded || this.socket.destroyed) throw this.#lost();
+      return false;
+    }
+    const bytes = this.#rest.length > 0 ? Buffer.concat([this.#rest, chunk]) : chunk;
+    let at = 0;
+    while (at + 4 <= bytes.length) {
+      const length = bytes.readUInt32BE(at);
+      if (length === 0 || length > FRAME_BYTES_MAX) throw this.#invalid();
+      if (at + 4 + length > bytes.length) break;
+      const frame = decode(bytes.subarray(at + 4, (at += 4 + length)));
+      if (!Array.isArray(frame)) throw this.#invalid();
+      onFrame(frame);
+    }
+    this.#rest = bytes.subarray(at);
+    return true;
+  }
+
+  #readSync() {
+    const chunk = Buffer.allocUnsafe(READ_BYTES);
+    const length = this.#whenReady((fd) => fs.readSync(fd, chunk));
+    if (length === 0) throw this.#lost();
+    return chunk.subarray(0, length);
+  }
+
+  #writeSync(bytes) {
+    for (let at = 0; at < bytes.length; ) {
+      at += this.#whenReady((fd) => fs.writeSync(fd, bytes, at));
+    }
+  }
+
+  #whenReady(transfer) {
+    for (const began = performance.now(); ; sleepSync(1)) {
+      try {
+        return transfer(this.socket._handle.fd);
+      } catch (error) {
+        const isLate = performance.now() - began > this.#patienceMs;
+        if (error.code !== "EAGAIN" || isLate) throw this.#lost();
+      }
+    }
+  }
+
+  #lost() {
+    return new Interrupted(`lost the connection to the node at ${this.path}`);
+  }
+
+  #invalid() {
+    return new Interrupted(`${this.path} sent an invalid frame`);
+  }
+
+  /** Waits for one frame, and reads nothing beyond it. */
   async read() {
     const length = (await this.bytes(4)).readUInt32BE();
     if (length > 0 && length <= FRAME_BYTES_MAX) {
-      const frame = mapScalars(cbor.decode(await this.bytes(length)), narrow);
+      const frame = decode(await this.bytes(length));
       if (Array.isArray(frame)) return frame;
     }
-    throw new Interrupted(`${this.path} sent an invalid frame`);
+    throw this.#invalid();
   }
 
   /** Reads exactly `length` bytes. */
@@ -144,9 +236,7 @@ class Wire {
     for (;;) {
       const bytes = this.socket.read(length);
       if (bytes?.length === length) return bytes;
-      if (bytes || this.socket.readableEnded || this.socket.destroyed) {
-        throw new Interrupted(`lost the connection to the node at ${this.path}`);
-      }
+      if (bytes || this.socket.readableEnded || this.socket.destroyed) throw this.#lost();
       await new Promise((resolve) => (this.wake = resolve));
     }
   }
@@ -164,4 +254,4 @@ function block(bytes) {
   return whole;
 }
 
-module.exports = { Kind, Wire, block, socketPaths };
+module.exports = { Kind, Wire, block, sleepSync, socketPaths };

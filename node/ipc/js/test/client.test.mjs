@@ -1,10 +1,12 @@
 // The installed package against real nodes.
 
 import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
 import { once } from "node:events";
 import net from "node:net";
-import { buffer } from "node:stream/consumers";
+import { buffer, text } from "node:stream/consumers";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { Closed, NodeGone, connect } from "opus-ipc";
 import { COMPLETE, Lab, TIMED, TIMEOUT_S, eventually } from "./lab.mjs";
 
@@ -274,4 +276,119 @@ check("a node that stays away is an error", { patience: 0.3 }, async (_, b) => {
   await eventually(() => publisher.sinks(1));
   await publisher.send("back");
   assert.deepEqual(texts(await eventually(() => take(subscriber, 1))), ["back"]);
+});
+
+/** Starts a program that has the publisher `out` at node `b`, and never closes it. */
+function program(app, code, run = "main()") {
+  const source = `
+    const fs = require("node:fs");
+    const line = () => fs.readSync(0, Buffer.alloc(1));
+    async function main() {
+      const node = await require("opus-ipc").connect(${JSON.stringify(lab.socket("b"))});
+      const out = await node.publish("${app}");
+      await out.sinks(1);
+      ${code}
+    }
+    ${run}`;
+  const child = spawn(process.execPath, ["-e", source], { timeout: 1000 * TIMEOUT_S });
+  return [child, Promise.all([once(child, "exit"), text(child.stderr)])];
+}
+
+// The long messages do not fit into the socket at once.
+const LOOP = `for (let n = 0; n < 5002; n++) await out.send(String(n).padEnd(n % 1500 ? 0 : 3e5));`;
+const IN_WORKER = `
+  const worker = new (require("node:worker_threads").Worker)(main + "; main()", { eval: true });
+  worker.on("message", () => process.exit());`;
+
+for (const [title, end, run] of [
+  ["process.exit", "process.exit()"],
+  ["the end of a worker", 'require("node:worker_threads").parentPort.postMessage(0)', IN_WORKER],
+]) {
+  check(`${title} loses nothing`, {}, async (a) => {
+    const app = await lab.deploy("multicast", COMPLETE);
+    const subscriber = await a.subscribe(app);
+    const [, ended] = program(app, LOOP + end, run);
+    assert.deepEqual(texts(await take(subscriber, 5002)).map(Number), range(5002));
+    assert.deepEqual(await ended, [[0, null], ""]);
+  });
+}
+
+/** Starts a program that sends 500 kB to a stopped node and exits, and then runs `meanwhile`. */
+async function exitWhilePaused(app, meanwhile) {
+  const code = `
+    fs.writeSync(1, "?"), line();
+    await Promise.all([0, 1, 2, 3, 4, 5, 6, 7].map((n) => out.send(String(n).padEnd(62_500))));
+    fs.writeSync(1, "?"), process.exit();`;
+  const [child, ended] = program(app, code);
+  await once(child.stdout, "data");
+  await lab.paused("b", async () => {
+    child.stdin.write("?");
+    await once(child.stdout, "data");
+    await meanwhile();
+  });
+  return ended;
+}
+
+check("the exit completes a call that is partly written", {}, async (a) => {
+  const subscriber = await a.subscribe(await lab.deploy("multicast", COMPLETE));
+  assert.deepEqual(await exitWhilePaused(subscriber.app, () => sleep(200)), [[0, null], ""]);
+  assert.deepEqual(texts(await take(subscriber, 8)).map(Number), range(8));
+});
+
+check("a loss at exit sets the exit code", {}, async (a) => {
+  const { app } = await a.subscribe(await lab.deploy("multicast", COMPLETE));
+  const [[code], errors] = await exitWhilePaused(app, () => lab.kill("b"));
+  assert.match(errors, /the last 8 messages to .* may be lost/);
+  assert.equal(code, 1);
+});
+
+check("a program that blocks between sends holds none back", {}, async (a) => {
+  const subscriber = await a.subscribe(await lab.deploy("multicast", COMPLETE));
+  const code = "for (let n = 0; line(); n++) await out.send(String(n)); process.exit()";
+  const [child, ended] = program(subscriber.app, code);
+  for (const n of range(3)) {
+    await sleep(100);
+    child.stdin.write("?");
+    assert.deepEqual(texts(await take(subscriber, 1)), [`${n}`]);
+  }
+  child.stdin.end();
+  await ended;
+});
+
+check("send resolves before the node answers, until the outbox is full", {}, async (a, b) => {
+  const [publisher, subscriber] = await feed(b, a);
+  for (const [size, room] of [[1, 1024], [64 << 10, 8]]) {
+    await lab.paused("b", async () => {
+      for (const _ of range(room)) await publisher.send(noise(size));
+      assert.equal(await Promise.race([publisher.send(noise(size)), sleep(200, "waits")]), "waits");
+    });
+    assert.ok((await take(subscriber, room + 1)).every(({ data }) => data.length === size));
+    await publisher.flush();
+  }
+});
+
+/** Returns a feed whose publisher has two messages that its dead node never got. */
+async function strandedFeed(a, b) {
+  const [publisher, subscriber] = await feed(b, a);
+  await lab.paused("b", async () => {
+    await publisher.send("one");
+    await publisher.send("two");
+    await lab.kill("b");
+  });
+  return [publisher, subscriber];
+}
+
+check("errors come later, and the messages stay", { patience: 0.3 }, async (a, b) => {
+  const [publisher, subscriber] = await strandedFeed(a, b);
+  await assert.rejects(publisher.flush(), NodeGone);
+  await assert.rejects(publisher.send("refused"), NodeGone);
+  await lab.start("b");
+  await eventually(() => publisher.sinks(1));
+  await publisher.send("three");
+  assert.deepEqual(texts(await take(subscriber, 3)), ["one", "two", "three"]);
+});
+
+check("close throws for messages that never left", { patience: 0.3 }, async (a, b) => {
+  const [publisher] = await strandedFeed(a, b);
+  await assert.rejects(publisher.close(), NodeGone);
 });

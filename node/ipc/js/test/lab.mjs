@@ -76,6 +76,14 @@ export class Lab {
     await once(node, "exit");
   }
 
+  /** Runs `body` while the node is stopped. */
+  async paused(name, body) {
+    const node = this.#nodes.get(name);
+    node.kill("SIGSTOP");
+    await eventually(() => fs.readFileSync(`/proc/${node.pid}/stat`, "utf8").includes(") T "));
+    await body().finally(() => node.kill("SIGCONT"));
+  }
+
   async call(name, method, params) {
     const node = await connect(this.socket(name));
     return node.call(method, params).finally(() => node.close());

@@ -12,6 +12,7 @@ import time
 from functools import partial
 from typing import Any, Callable, Coroutine, TypeVar
 
+from . import _exit
 from ._connection import CREDIT, RETRY_S, Connection, Signal, Stream, Wire, patiently
 from ._inbox import MESSAGE_BYTES_MAX, Inbox
 from ._outbox import Outbox, Session, log
@@ -30,6 +31,15 @@ CREDIT_STEP = 64
 CONFIRM_S = 30
 # Minimum wait for a source that is not listed, because its frames can overtake its entry.
 LISTING_S = 3
+
+
+def to_message(data: bytes | str) -> bytes:
+    """Copies a buffer, because the caller may reuse it before the message has left."""
+    if type(data) is not bytes:
+        data = data.encode() if isinstance(data, str) else bytes(memoryview(data))
+    if len(data) > MESSAGE_BYTES_MAX:
+        raise Refused("too_large", f"the message has {len(data)} bytes; the limit is 1 MiB")
+    return data
 
 
 class Attachment:
@@ -54,7 +64,6 @@ class Attachment:
         self._task: asyncio.Future[None] | None = None
         self._closing: asyncio.Future[None] | None = None
         self._is_complete_group = False
-        self._has_sent = False
         self._has_source = False
         self._on_close: Callable[[], None] = lambda: None
         self._grant: Callable[[int], None] = lambda least: None
@@ -69,18 +78,20 @@ class Attachment:
 
     async def close(self) -> None:
         """Flushes, ends a publisher's stream, and leaves the application."""
-        await self._close(is_clean=True)
+        await self._close(None)
 
     async def __aenter__(self: Self) -> Self:
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        await self._close(is_clean=kind is None)
+        await self._close(kind)
 
     async def _open(self) -> None:
         self._attached_at = time.monotonic()
         self._session = await patiently(self._patience, self._attach)
         self._task = asyncio.ensure_future(self._run(self._session))
+        if isinstance(self, Sender):
+            _exit.register(self._drain)
 
     async def _attach(self) -> Session:
         connection = Connection(await Wire.open(self._paths))
@@ -134,6 +145,11 @@ class Attachment:
         tasks = [asyncio.ensure_future(job(session)) for job in jobs]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        except asyncio.CancelledError:
+            # The end of `asyncio.run` cancels all tasks.
+            self._drain()
+            self._fail(self._error or Closed(f"the attachment to {self.app} was cancelled"))
+            raise
         finally:
             self._session = None
             session.connection.close(Interrupted("the attachment ended"))
@@ -145,6 +161,22 @@ class Attachment:
             is_transient = isinstance(result, Refused) and result.code in TRANSIENT
             if isinstance(result, Exception) and not (is_transient or isinstance(result, NodeGone)):
                 raise result
+            if isinstance(result, Refused) and result.code == "busy":
+                self._fail(result)  # It has been so for `patience`.
+
+    def _drain(self) -> None:
+        """Gives the outbox to the node, when the program ends without `close`."""
+        if not _exit.unregister(self._drain) or not self._outbox.deferred():
+            return
+        try:
+            if not self._session:
+                raise self._error or NodeGone("the node is away")
+            self._outbox.drain(self._session)
+        except Error as error:
+            _exit.fail(f"{self._loss()}: {error}")
+
+    def _loss(self) -> str:
+        return f"the last {self._outbox.deferred()} messages to {self.app} may be lost"
 
     async def _listen(self, session: Session) -> None:
         """Returns or raises when the attachment ends. The stream of its lease ends with it."""
@@ -255,15 +287,23 @@ class Attachment:
 
         return await self._with_session(watch)
 
-    async def _close(self, is_clean: bool) -> None:
+    async def _close(self, kind: object) -> None:
+        """`kind` is the exception that ends the block, if any."""
         if self._closing:
             await asyncio.wait([self._closing])
             return
-        self._closing = asyncio.ensure_future(self._leave(is_clean))
+        self._outbox.seal()
+        self._closing = asyncio.ensure_future(self._leave(kind))
         await self._closing
 
-    async def _leave(self, is_clean: bool) -> None:
+    async def _leave(self, kind: object) -> None:
+        is_clean = kind is None
         try:
+            if kind in (SystemExit, GeneratorExit):
+                # These are no failures, so the program relies on the sends that have returned.
+                await self._changed.until(lambda: not self._outbox.deferred() or self._error)
+                if self._outbox.deferred():
+                    self._check()
             if is_clean:
                 await self._finish()
             else:
@@ -283,6 +323,8 @@ class Attachment:
                 await asyncio.wait([self._task])
 
     def _abort(self) -> None:
+        if _exit.unregister(self._drain) and self._outbox.deferred():
+            log.warning("%s", self._loss())
         self._fail(Closed(f"the attachment to {self.app} is closed"))
         self._inbox.messages.clear()
         if self._task:
@@ -307,19 +349,19 @@ class Sender(Attachment):
     async def send(self, data: bytes | str, *, to: bytes | Member | None = None) -> None:
         """Sends a message of up to 1 MiB to all receivers, or only `to` one member.
 
-        Text is sent as UTF-8. Waits while the network is full or the node restarts.
+        Text is sent as UTF-8. Returns when the message is in the outbox; its errors come at a later
+        call. Waits while the outbox is full or the node restarts, and for the reply if `to` is set.
         """
-        data = data.encode() if isinstance(data, str) else bytes(memoryview(data))
+        data = to_message(data)
+        if to is None and self._outbox.offer(data, self._changed.notify):
+            return
         to = to.id if isinstance(to, Member) else to
         if to is not None and not (isinstance(to, bytes) and len(to) == 32):
             raise ValueError(f"`to` must be a member or its id of 32 bytes, not {to!r}")
-        if len(data) > MESSAGE_BYTES_MAX:
-            raise Refused("too_large", f"the message has {len(data)} bytes; the limit is 1 MiB")
         if self._closing:
             raise Closed(f"the attachment to {self.app} is closed")
         self._check()
-        self._has_sent |= to is None
-        await self._outbox.push(data, to)
+        await self._outbox.send(data, to)
 
     async def flush(self) -> None:
         """Waits until all receivers of a complete application have the messages sent so far.
@@ -339,7 +381,7 @@ class Receiver(Attachment):
         Raises `TimeoutError` after `timeout` seconds. No message is lost if it is cancelled.
         """
         inbox = self._inbox
-        if not await self._changed.until(
+        if not inbox.messages and not await self._changed.until(
             lambda: inbox.messages or inbox.ended or self._error, timeout
         ):
             raise TimeoutError(f"no message from {self.app} within {timeout:g} s")
@@ -373,7 +415,9 @@ class Receiver(Attachment):
         def on_item(item: list[Any]) -> None:
             nonlocal credit
             credit -= 1
-            self._inbox.push(*item[:4])
+            self._inbox.push(item[0], item[1], item[2], item[3])
+
+        def on_read() -> None:
             grant()
             self._changed.notify()
 
@@ -384,7 +428,7 @@ class Receiver(Attachment):
         self._inbox.expect_confirmations()
         params = {"att": session.att, "flow": 0, "credit": credit}
         number, end = session.connection.start("frames.recv", params, on_item)
-        self._grant = grant
+        self._grant, session.connection.on_read = grant, on_read
         timer = asyncio.get_running_loop().call_later(CONFIRM_S, on_timeout)
         try:
             await end
@@ -410,7 +454,7 @@ class Peer(Sender, Receiver):
 
     async def _finish(self) -> None:
         # Without an end marker, a member that was away would suspect a gap in this stream.
-        if self._is_complete_group and self._has_sent and not self._error:
+        if self._is_complete_group and self._outbox.has_stream and not self._error:
             await self._outbox.push(b"", None, last=True)
         await self._flush()
 

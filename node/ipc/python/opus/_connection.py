@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import re
+import socket
+import struct
 import sys
 import time
 from collections import deque
+from functools import partial
 from typing import Any, Awaitable, Callable, TypeVar
 
 import cbor2
@@ -20,6 +24,8 @@ T = TypeVar("T")
 VERSION = "0.5.0"
 HELLO, REQ, RES, ERR, ITEM, END, CREDIT, CANCEL = range(8)
 FRAME_BYTES_MAX = 1 << 20
+READ_BYTES = 96 << 10
+LENGTH = struct.Struct(">I")
 HANDSHAKE_S = 10
 RETRY_S = 0.1
 # Wait for an unknown application, whose spec may still be on its way to this node.
@@ -68,6 +74,16 @@ async def patiently(patience: float, attempt: Callable[[], Awaitable[T]]) -> T:
         await asyncio.sleep(RETRY_S)
 
 
+def settle(future: asyncio.Future[Any], outcome: Any) -> None:
+    """Completes `future` with a result or an exception, if anybody can still wait for it."""
+    if future.done() or future.get_loop().is_closed():
+        return
+    if isinstance(outcome, Exception):
+        future.set_exception(outcome)
+    else:
+        future.set_result(outcome)
+
+
 class Signal:
     """Wakes the tasks that wait for a condition."""
 
@@ -76,8 +92,7 @@ class Signal:
 
     def notify(self) -> None:
         for waiter in self._waiters:
-            if not waiter.done():
-                waiter.set_result(None)
+            settle(waiter, None)
 
     async def until(self, condition: Callable[[], object], timeout: float | None = None) -> bool:
         """Waits until `condition` holds. Returns false after `timeout` seconds."""
@@ -100,11 +115,17 @@ class Signal:
 
 
 class Wire:
-    """A socket that carries frames of opus-ipc/1."""
+    """A socket that carries frames of opus-ipc/1.
 
-    def __init__(self, path: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter):
-        self.path, self.reader, self.writer = path, reader, writer
+    It has buffers of its own, so that it can go on after its event loop has ended.
+    """
+
+    def __init__(self, path: str):
+        self.path, self.socket = path, socket.socket(socket.AF_UNIX)
+        self.socket.setblocking(False)
         self.welcome: dict[str, Any] = {}
+        self._loop = asyncio.get_running_loop()
+        self._unsent, self._received = bytearray(), bytearray()
 
     @classmethod
     async def open(cls, paths: list[str]) -> Wire:
@@ -112,16 +133,14 @@ class Wire:
         causes = []
         for path in paths:
             try:
-                wire = cls(path, *await asyncio.open_unix_connection(path, limit=FRAME_BYTES_MAX))
+                with contextlib.ExitStack() as cleanup:
+                    wire = cleanup.enter_context(contextlib.closing(cls(path)))
+                    await wire._loop.sock_connect(wire.socket, path)
+                    await wire._greet()
+                    cleanup.pop_all()
+                    return wire
             except OSError as error:
                 causes.append(f"{path} ({error.strerror or error})")
-                continue
-            try:
-                await wire._greet()
-            except BaseException:
-                wire.close()
-                raise
-            return wire
         raise NodeGone(
             f"no node at {', '.join(causes)}; start one with `opus-node run`, or set OPUS_SOCKET"
         )
@@ -130,7 +149,7 @@ class Wire:
         program = os.path.basename(sys.argv[0] if sys.argv else "") or "python"
         program = program.encode("ascii", "replace").decode()[:64]
         self.write(HELLO, {"proto": "opus-ipc", "v": [1], "app": program})
-        timer = asyncio.get_running_loop().call_later(HANDSHAKE_S, self.close)
+        timer = self._loop.call_later(HANDSHAKE_S, self.socket.shutdown, socket.SHUT_RDWR)
         try:
             frame = await self.read()
         except Interrupted:
@@ -151,44 +170,124 @@ class Wire:
         item = cbor2.dumps(frame)
         if len(item) > FRAME_BYTES_MAX:
             raise Refused("too_large", f"the request has {len(item)} bytes; the limit is 1 MiB")
-        if not self.writer.is_closing():
-            self.writer.write(len(item).to_bytes(4, "big") + item)
+        is_idle = not self._unsent
+        self._unsent += LENGTH.pack(len(item)) + item
+        if is_idle and not self._send():
+            self._loop.add_writer(self.socket, self._on_writable)
+
+    def _send(self) -> bool:
+        """Returns false if the socket is full."""
+        try:
+            while self._unsent:
+                del self._unsent[: self.socket.send(self._unsent)]
+        except BlockingIOError:
+            return False
+        except OSError:
+            self._unsent.clear()  # Reading fails too, after the node's last words.
+        return True
+
+    def _on_writable(self) -> None:
+        if self._send():
+            self._loop.remove_writer(self.socket)
 
     async def read(self) -> list[Any]:
+        """Waits for one frame, and reads nothing beyond it."""
+        while not (frames := self._parse()):
+            have = len(self._received)
+            need = 4 + (LENGTH.unpack_from(self._received)[0] if have >= 4 else 0)
+            try:
+                self._append(await self._loop.sock_recv(self.socket, need - have))
+            except OSError:
+                raise self._lost() from None
+        return frames[0]
+
+    def take(self) -> list[list[Any]]:
+        """Returns the frames that have arrived."""
         try:
-            length = int.from_bytes(await self.reader.readexactly(4), "big")
-            if length <= FRAME_BYTES_MAX:
-                frame = cbor2.loads(await self.reader.readexactly(length))
-                if isinstance(frame, list) and len(frame) >= 2:
-                    return frame
-        except (OSError, EOFError, cbor2.CBORDecodeError):
-            pass
-        raise Interrupted(f"lost the connection to the node at {self.path}")
+            self._append(self.socket.recv(READ_BYTES))
+        except BlockingIOError:
+            return []
+        except OSError:
+            raise self._lost() from None
+        return self._parse()
+
+    def _append(self, chunk: bytes) -> None:
+        if not chunk:
+            raise self._lost()
+        self._received += chunk
+
+    def _parse(self) -> list[list[Any]]:
+        received, at, items = self._received, 0, []
+        while at + 4 <= len(received):
+            (length,) = LENGTH.unpack_from(received, at)
+            if not 0 < length <= FRAME_BYTES_MAX:
+                raise self._lost()
+            end = at + 4 + length
+            if end > len(received):
+                break
+            items.append(received[at + 4 : end])
+            at = end
+        del received[:at]
+        try:
+            # As one array, because each call of the decoder costs more than a short frame.
+            frames: list[list[Any]] = cbor2.loads(b"".join([b"\x9f", *items, b"\xff"]))
+        except cbor2.CBORDecodeError:
+            raise self._lost() from None
+        if not all(isinstance(frame, list) and len(frame) >= 2 for frame in frames):
+            raise self._lost()
+        return frames
+
+    def _lost(self) -> Interrupted:
+        return Interrupted(f"lost the connection to the node at {self.path}")
+
+    def block(self, timeout: float) -> None:
+        """Makes `write` and `take` wait for the socket, instead of using the event loop."""
+        if self.socket.fileno() >= 0:
+            self.socket.settimeout(timeout)
+            self._send()
 
     def close(self) -> None:
-        self.writer.transport.abort()
+        if self.socket.fileno() >= 0 and not self._loop.is_closed():
+            self._loop.remove_reader(self.socket)
+            self._loop.remove_writer(self.socket)
+        self.socket.close()
+
+
+OnEnd = Callable[[Any], None]
 
 
 class Connection:
-    """Concurrent calls on one wire."""
+    """Concurrent calls on one wire. It has no task that the end of `asyncio.run` could cancel."""
 
     def __init__(self, wire: Wire):
         self.wire = wire
         self.lost: Exception | None = None
+        # Called after the items of each read.
+        self.on_read: Callable[[], None] = lambda: None
         self._number = 0
-        self._calls: dict[int, tuple[asyncio.Future[Any], Callable[[Any], None] | None]] = {}
-        self._reading = asyncio.ensure_future(self._read())
+        self._calls: dict[int, tuple[OnEnd, Callable[[Any], None] | None]] = {}
+        asyncio.get_running_loop().add_reader(wire.socket, self.read)
+
+    def begin(
+        self,
+        method: str,
+        params: dict[str, Any],
+        on_end: OnEnd,
+        on_item: Callable[[Any], None] | None = None,
+    ) -> int:
+        """Sends a request, and returns its number. `on_end` gets the result or an exception."""
+        if self.lost:
+            raise self.lost
+        number = self._number = self._number + 1
+        self.wire.write(REQ, number, method, {k: v for k, v in params.items() if v is not None})
+        self._calls[number] = on_end, on_item
+        return number
 
     def start(
         self, method: str, params: dict[str, Any], on_item: Callable[[Any], None] | None = None
     ) -> tuple[int, asyncio.Future[Any]]:
         """Sends a request. Returns its number and its result; cancelling that cancels the call."""
-        if self.lost:
-            raise self.lost
-        number = self._number = self._number + 1
-        self.wire.write(REQ, number, method, {k: v for k, v in params.items() if v is not None})
         result = asyncio.get_running_loop().create_future()
-        self._calls[number] = result, on_item
 
         def on_done(_: object) -> None:
             if not result.cancelled():
@@ -196,6 +295,8 @@ class Connection:
             elif self._calls.pop(number, None):
                 self.wire.write(CANCEL, number)
 
+        on_item = on_item or (lambda _: result.cancel())
+        number = self.begin(method, params, partial(settle, result), on_item)
         result.add_done_callback(on_done)
         return number, result
 
@@ -206,39 +307,26 @@ class Connection:
         """Fails all calls with `why`."""
         self.lost = self.lost or why or Closed("the connection was closed")
         self.wire.close()
-        self._reading.cancel()
         calls, self._calls = self._calls, {}
-        for result, _ in calls.values():
-            if not result.done():
-                result.set_exception(self.lost)
+        for on_end, _ in calls.values():
+            on_end(self.lost)
 
-    async def _read(self) -> None:
+    def read(self) -> None:
         try:
-            while True:
-                kind, number, *rest = await self.wire.read()
-                if kind == ERR and number == 0:
-                    raise Interrupted(f"the node closed the connection: {refusal(rest[0])}")
-                if kind in (RES, ERR, ITEM, END) and number in self._calls:
-                    self._on_reply(kind, number, rest[0])
+            for frame in self.wire.take():
+                kind, number = frame[0], frame[1]
+                if call := self._calls.get(number):
+                    if kind == ITEM and call[1]:
+                        call[1](frame[2])
+                    elif kind in (RES, ERR, END):
+                        del self._calls[number]
+                        is_fault = kind == ERR or (kind == END and "code" in frame[2])
+                        call[0](refusal(frame[2]) if is_fault else frame[2])
+                elif kind == ERR and number == 0:
+                    raise Interrupted(f"the node closed the connection: {refusal(frame[2])}")
         except Exception as error:
             self.close(error)
-        finally:
-            self.close()
-
-    def _on_reply(self, kind: int, number: int, body: Any) -> None:
-        result, on_item = self._calls[number]
-        if result.done():
-            return
-        if kind == ITEM and on_item:
-            on_item(body)
-        elif kind == ITEM:
-            result.cancel()
-        else:
-            del self._calls[number]
-            if kind == ERR or (kind == END and "code" in body):
-                result.set_exception(refusal(body))
-            else:
-                result.set_result(body)
+        self.on_read()
 
 
 class Stream:
@@ -251,8 +339,9 @@ class Stream:
         self._end.add_done_callback(lambda _: self._changed.notify())
 
     def _on_item(self, item: Any) -> None:
-        self._items.append(item)
-        self._changed.notify()
+        if not self._end.done():
+            self._items.append(item)
+            self._changed.notify()
 
     def __aiter__(self) -> Stream:
         return self

@@ -14,15 +14,14 @@ import weakref
 from collections import deque
 from typing import Any, Awaitable, Callable, Generic, TypeVar
 
-from . import _attachment, aio
+from . import _attachment, _exit, aio
+from ._inbox import QUEUE_MAX
 from ._sync_state import Store
 from ._types import Frame, Member
 
 T = TypeVar("T")
 A = TypeVar("A", bound=_attachment.Attachment)
 Self = TypeVar("Self")
-
-_FETCH_MAX = 16
 
 _lock = threading.Lock()
 # By process id: the thread of a loop does not survive a fork.
@@ -124,11 +123,18 @@ class _Attachment(_Blocking, Generic[A]):
 
 
 class _Sender(_Attachment[Any]):
+    def _wake(self) -> None:
+        self._loop.call_soon_threadsafe(self._inner._changed.notify)
+
     def send(self, data: bytes | str, *, to: bytes | Member | None = None) -> None:
         """Sends a message of up to 1 MiB to all receivers, or only `to` one member.
 
-        Text is sent as UTF-8. Waits while the network is full or the node restarts.
+        Text is sent as UTF-8. Returns when the message is in the outbox; its errors come at a later
+        call. Waits while the outbox is full or the node restarts, and for the reply if `to` is set.
         """
+        data = _attachment.to_message(data)
+        if to is None and self._pid == os.getpid() and self._inner._outbox.offer(data, self._wake):
+            return
         self._run(lambda: self._inner.send(data, to=to))
 
     def flush(self) -> None:
@@ -145,8 +151,11 @@ class _Receiver(_Attachment[Any]):
     def recv(self, timeout: float | None = None) -> Frame | None:
         """Returns the next message, or `None` at the end. Raises `TimeoutError` after `timeout`."""
         while True:
-            with contextlib.suppress(IndexError):
+            try:
                 message = self._fetched.popleft()
+            except IndexError:
+                pass
+            else:
                 self._show_progress()
                 return message
             if not self._run(lambda: self._fetch(timeout)):
@@ -161,12 +170,12 @@ class _Receiver(_Attachment[Any]):
 
     async def _fetch(self, timeout: float | None) -> bool:
         """Takes several messages at once, because each change of thread takes time."""
-        for _ in range(_FETCH_MAX):
-            if not (message := await self._inner.recv(timeout)):
-                return False
-            self._fetched.append(message)
-            if not self._inner._inbox.messages:
-                break
+        if not (message := await self._inner.recv(timeout)):
+            return False
+        self._fetched.append(message)
+        inbox = self._inner._inbox
+        self._fetched.extend(inbox.pop() for _ in range(min(len(inbox.messages), QUEUE_MAX)))
+        self._inner._grant(0)
         return True
 
     def __iter__(self: Self) -> Self:
@@ -318,7 +327,10 @@ class Node(_Blocking):
     def _at_exit(self) -> None:
         if self._pid == os.getpid():
             # Python sets `last_value` when an exception ends the program.
-            self._run(lambda: self._inner.__aexit__(getattr(sys, "last_value", None)))
+            try:
+                self._run(lambda: self._inner.__aexit__(getattr(sys, "last_value", None)))
+            except aio.Error as error:
+                _exit.fail(f"closing failed: {error}")
 
 
 def connect(

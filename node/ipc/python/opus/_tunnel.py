@@ -13,7 +13,7 @@ import socket
 import struct
 from typing import Any
 
-from ._connection import ERR, HANDSHAKE_S, REQ, RES, Wire, refusal
+from ._connection import ERR, FRAME_BYTES_MAX, HANDSHAKE_S, REQ, RES, Wire, refusal
 
 BLOCK_BYTES = 256 << 10
 # Time for written bytes to leave when the program closes its node.
@@ -23,9 +23,9 @@ LINGER_S = 2
 class Tunnel:
     """Copies between a tunnel and `socket`, the program's end."""
 
-    def __init__(self, wire: Wire):
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter):
         self.socket, self._near = _socket_pair()
-        self._wire = wire
+        self._reader, self._writer = reader, writer
         self._up = asyncio.ensure_future(self._copy_up())
         self._down = asyncio.ensure_future(self._copy_down())
         self.done = asyncio.ensure_future(self._run())
@@ -46,13 +46,13 @@ class Tunnel:
             ended = await asyncio.gather(*tasks, return_exceptions=True)
             if ended[1] is not None:
                 self._near.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-            self._wire.close()
+            self._writer.transport.abort()
         finally:
             self._near.close()
-            self._wire.writer.close()
+            self._writer.close()
 
     async def _copy_up(self) -> None:
-        loop, writer = asyncio.get_running_loop(), self._wire.writer
+        loop, writer = asyncio.get_running_loop(), self._writer
         # A failed write shows in the other direction too, after the bytes that are still due.
         while not writer.is_closing():
             data = await loop.sock_recv(self._near, BLOCK_BYTES)
@@ -63,7 +63,7 @@ class Tunnel:
                 return
 
     async def _copy_down(self) -> None:
-        loop, reader = asyncio.get_running_loop(), self._wire.reader
+        loop, reader = asyncio.get_running_loop(), self._reader
         while left := int.from_bytes(await reader.readexactly(4), "big"):
             while left:
                 data = await reader.read(min(left, BLOCK_BYTES))
@@ -80,7 +80,7 @@ async def open_tunnel(wire: Wire, app: str, port: int | None, permit: bytes | st
         permit = permit.encode()  # The node finds the permit in the text.
     params = {"app": app, "port": port, "permit": permit}
     await _request(wire, "tunnel.open", {key: it for key, it in params.items() if it is not None})
-    return Tunnel(wire)
+    return Tunnel(*await asyncio.open_unix_connection(sock=wire.socket, limit=FRAME_BYTES_MAX))
 
 
 async def _request(wire: Wire, method: str, params: dict[str, Any]) -> Any:

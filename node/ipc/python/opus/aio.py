@@ -209,7 +209,7 @@ class Node:
         self._is_closed = True
         for task in self._pending:
             task.cancel()
-        closing = [it._close(is_clean=kind is None) for it in self._attachments]
+        closing = [it._close(kind) for it in self._attachments]
         closing += [tunnel.close() for tunnel in self._tunnels]
         try:
             results = await asyncio.gather(*closing, return_exceptions=True)

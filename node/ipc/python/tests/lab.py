@@ -1,8 +1,10 @@
 """Two real nodes on loopback. `NODE_PROGRAM` is the path of opus-node."""
 
+import contextlib
 import itertools
 import json
 import os
+import signal
 import socket
 import subprocess
 import tempfile
@@ -97,6 +99,16 @@ class Lab:
         node = self._nodes.pop(name)
         node.kill()
         node.wait()
+
+    @contextlib.contextmanager
+    def paused(self, name):
+        node = self._nodes[name]
+        node.send_signal(signal.SIGSTOP)
+        os.waitpid(node.pid, os.WUNTRACED)
+        try:
+            yield
+        finally:
+            node.send_signal(signal.SIGCONT)
 
     def call(self, name, method, **params):
         with opus.connect(self.socket(name)) as node:

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import time
 import unittest
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from unittest import mock
 
 import opus
@@ -307,6 +307,145 @@ class Restarts(Case):
         eventually(lambda: publisher.sinks(at_least=1))
         publisher.send(b"back")
         self.assertEqual(eventually(lambda: data(subscriber, 1)), [b"back"])
+
+
+class Outbox(Case):
+    # Each program gets `path`, `app` and `messages`, and never closes its publisher.
+    MAIN = """
+async def main():
+    out = await (await opus.aio.connect(path)).publish(app)
+    await out.sinks(1)
+    for message in messages:
+        await out.send(message)
+"""
+    BLOCKING = """
+def main(then=lambda: None):
+    with opus.connect(path) as node:
+        out = node.publish(app)
+        out.sinks(1)
+        for message in messages:
+            out.send(message)
+        then()
+"""
+    MESSAGES = "[b'%*d' % (1 if n % 1500 else 300_000, n) for n in range(5002)]"
+
+    def program(self, code, app):
+        start = "import asyncio, multiprocessing, os, signal, sys, threading, time, opus, opus.aio"
+        start += f"\npath, app, messages = {lab.socket('b')!r}, {app!r}, {self.MESSAGES}\n"
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+        program = subprocess.Popen([sys.executable, "-c", start + code], text=True, **pipes)
+        self.addCleanup(program.__exit__, None, None, None)
+        self.addCleanup(program.kill)
+        return program
+
+    def delivers_all(self, code):
+        app = lab.deploy("multicast", COMPLETE)
+        subscriber = self.a.subscribe(app)
+        program = self.program(code, app)
+        self.assertEqual([int(it) for it in data(subscriber, 5002)], list(range(5002)))
+        self.assertEqual((program.communicate()[1], program.returncode), ("", 0))
+
+    def test_end_of_asyncio_run_loses_nothing(self):
+        self.delivers_all(self.MAIN + "asyncio.run(main())")
+
+    def test_closed_event_loop_loses_nothing(self):
+        # Python reports the tasks that a closed loop leaves behind.
+        code = "sys.stderr = open(os.devnull, 'w')\nloop = asyncio.new_event_loop()\n"
+        self.delivers_all(self.MAIN + code + "loop.run_until_complete(main())\nloop.close()")
+
+    def test_event_loop_in_a_daemon_thread_loses_nothing(self):
+        code = "loop = asyncio.new_event_loop()\n"
+        code += "threading.Thread(target=loop.run_forever, daemon=True).start()\n"
+        code += "asyncio.run_coroutine_threadsafe(main(), loop).result()"
+        self.delivers_all(self.MAIN + code)
+
+    def test_sys_exit_in_a_block_loses_nothing(self):
+        self.delivers_all(self.BLOCKING + "main(sys.exit)")
+
+    def test_worker_without_exit_handlers_loses_nothing(self):
+        code = "context = multiprocessing.get_context('fork')\n"
+        code += "context.Process(target=main, args=[lambda: os._exit(0)]).start()"
+        self.delivers_all(self.BLOCKING + code)
+
+    def test_loss_at_exit_sets_the_exit_code(self):
+        app = lab.deploy("multicast", COMPLETE)
+        code = """
+async def main():
+    out = await (await opus.aio.connect(path, patience=0.1)).publish(app)
+    await out.send(b"first")
+    await out.flush()
+    print(flush=True), input()
+    await out.send(b"second")
+    print(flush=True), input()
+asyncio.run(main())
+"""
+        program = self.program(code, app)
+        program.stdout.readline()
+        with lab.paused("b"):
+            print(file=program.stdin, flush=True)
+            program.stdout.readline()
+            lab.kill("b")
+        self.assertRegex(program.communicate("\n")[1], f"the last 1 messages to {app}.* may be lost")
+        self.assertEqual(program.returncode, 1)
+
+    def test_program_that_blocks_between_sends_holds_none_back(self):
+        app = lab.deploy("multicast", COMPLETE)
+        subscriber = self.a.subscribe(app)
+        code = "messages = (line.strip() for line in sys.stdin)" + self.MAIN + "asyncio.run(main())"
+        program = self.program(code, app)
+        for word in "one", "two", "three":
+            time.sleep(0.1)
+            print(word, file=program.stdin, flush=True)
+            self.assertEqual(data(subscriber, 1), [word.encode()])
+
+    def test_signal_handler_may_close_a_busy_publisher(self):
+        app = lab.deploy("multicast", COMPLETE)
+        frames = self.pool.submit(list, self.a.subscribe(app, follow=False))
+        code = """
+out = opus.connect(path).publish(app)
+out.sinks(1)
+signal.signal(signal.SIGALRM, lambda *_: out.close())
+signal.setitimer(signal.ITIMER_REAL, 0.05)
+try:
+    for sent in range(10**9):
+        out.send(b"%d" % sent)
+except opus.Closed:
+    print(sent)
+"""
+        sent = int(self.program(code, app).communicate()[0])
+        self.assertEqual([int(it.data) for it in frames.result(TIMEOUT_S)], list(range(sent)))
+
+    def test_send_returns_before_the_node_answers_until_the_outbox_is_full(self):
+        publisher, subscriber = self.feed(self.b, self.a)
+        for size, room in (1, 1024), (64 << 10, 8):
+            with lab.paused("b"):
+                for _ in range(room):
+                    publisher.send(bytes(size))
+                full = self.pool.submit(publisher.send, bytes(size))
+                self.assertFalse(wait([full], 0.2).done)
+            self.assertEqual({len(it) for it in data(subscriber, room + 1)}, {size})
+            publisher.flush()
+
+    def test_errors_come_later_and_the_messages_stay(self):
+        publisher, subscriber = self.feed(self.connect("b", patience=0.3), self.a)
+        with lab.paused("b"):
+            publisher.send(b"one")
+            publisher.send(b"two")
+            lab.kill("b")
+        self.assertRaises(opus.NodeGone, publisher.flush)
+        self.assertRaises(opus.NodeGone, publisher.send, b"refused")
+        lab.start("b")
+        eventually(lambda: publisher.sinks(at_least=1))
+        publisher.send(b"three")
+        self.assertEqual(data(subscriber, 3), [b"one", b"two", b"three"])
+
+    def test_close_raises_for_messages_that_never_left(self):
+        publisher, _ = self.feed(self.connect("b", patience=0.3), self.a)
+        with lab.paused("b"):
+            publisher.send(b"one")
+            lab.kill("b")
+        with self.assertLogs("opus"):
+            self.assertRaises(opus.NodeGone, publisher.close)
 
 
 class Asyncio(Case):
