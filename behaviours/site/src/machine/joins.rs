@@ -129,8 +129,7 @@ fn on_root_welcome(site: &mut Site, now: Time, from: NodeId, welcome: Welcome) {
         on_repeated_welcome(site, from, overlay, welcome.rate);
         return;
     };
-    // A welcome for a join in our previous role does not answer the current join.
-    if root.id != from || !membership.is_current_join(welcome.generation) {
+    if root.id != from || !membership.is_answered_by(&welcome) {
         return;
     }
     let ctx = &mut site.ctx;

@@ -185,9 +185,11 @@ impl Membership {
         }
     }
 
-    /// Returns whether the join with `generation` stated our current role.
-    pub(crate) const fn is_current_join(&self, generation: u64) -> bool {
-        generation >= self.registration.role_since
+    /// Returns whether `welcome` answers the pending join, and not one in this node's previous role
+    /// or in the root's previous epoch. An announcement can overtake a welcome.
+    pub(crate) const fn is_answered_by(&self, welcome: &Welcome) -> bool {
+        matches!(self.phase, Phase::Joining { epoch, .. } if welcome.epoch >= epoch)
+            && welcome.generation >= self.registration.role_since
     }
 
     /// Cancels the retries of a join, and releases the connection to the root.

@@ -180,3 +180,27 @@ fn senders_keep_a_new_root_at_home_while_their_circuits_are_slow() {
     net.run_for(Duration::from_secs(25));
     assert_ne!(root(&net).root.id, first.root.id);
 }
+
+#[test]
+fn welcome_from_an_earlier_epoch_does_not_end_the_join() {
+    let (mut net, overlay) = town(3, at_home());
+    let held = Rc::new(RefCell::new(None));
+    let recorded = Rc::clone(&held);
+    net.lose_if(move |_, _, to, message| {
+        let Message::Welcome(welcome) = message else {
+            return false;
+        };
+        recorded.replace(Some(welcome.clone()));
+        to == node(2)
+    });
+    subscribe(&mut net, 2);
+    let welcome = held.take().unwrap();
+
+    let mut overtaken = welcome.clone();
+    overtaken.epoch -= 1;
+    net.receive(node(2), node(1), Message::Welcome(overtaken));
+    assert!(!is_admitted(&net, 2, overlay));
+
+    net.receive(node(2), node(1), Message::Welcome(welcome));
+    assert!(is_admitted(&net, 2, overlay));
+}
