@@ -208,6 +208,8 @@ struct Facts {
     sent: BTreeMap<FrameId, Vec<Time>>,
     receivers: Vec<ReceiverLog>,
     outages: Vec<Outage>,
+    /// When a node's clock jumped, and how far.
+    jumps: Vec<(Time, Duration)>,
 }
 
 /// The records of one receiving program.
@@ -261,6 +263,7 @@ impl Facts {
                         outage.during.end = outage.during.end.min(at);
                     }
                 }
+                Observation::Jumped(ahead) => facts.jumps.push((at, ahead)),
                 Observation::Request { .. }
                 | Observation::Connection(..)
                 | Observation::Deployed { .. }
@@ -391,7 +394,11 @@ impl Flow<'_> {
         }
         // Kept frames are in memory, so a restart of their sender's node may lose them.
         let mut outages = self.outages(self.sender, self.sent(first)[0]..awaited.end);
-        let is_kept = awaited.end + self.slack < self.sent(last)[0] + KEEP;
+        // A frame ages by the clock of the node that holds it.
+        let held = self.sent(last)[0]..awaited.end;
+        let jumps = self.facts.jumps.iter().filter(|(at, _)| held.contains(at));
+        let jumped: Duration = jumps.map(|&(_, ahead)| ahead).sum();
+        let is_kept = held.end + self.slack + jumped < held.start + KEEP;
         (is_kept && !outages.any(|it| it.is_restart)).then_some("lost-within-keep")
     }
 
@@ -472,6 +479,7 @@ impl RecoveryWindow {
                 | Observation::Deployed { .. }
                 | Observation::Down(_)
                 | Observation::Paused(_)
+                | Observation::Jumped(_)
                 | Observation::Up(_) => {}
             }
         }

@@ -104,6 +104,8 @@ pub enum Observation {
     Paused(usize),
     /// The node runs again, after a restart or a pause.
     Up(usize),
+    /// The clock of some node jumped forward by this much.
+    Jumped(Duration),
 }
 
 /// An event of a connection on which a replica echoes numbered lines. Neither end closes it.

@@ -56,6 +56,7 @@ fn history(app: App, text: &str) -> Vec<(Time, Observation)> {
             "reset" => Observation::Connection(node, ConnectionEvent::Reset),
             "close" => Observation::Connection(node, ConnectionEvent::Closed),
             "down" => Observation::Down(index),
+            "jump" => Observation::Jumped(Duration::from_secs(number)),
             "paused" => Observation::Paused(index),
             _ => Observation::Up(index),
         };
@@ -266,6 +267,19 @@ fn restored_node_may_go_back_only_after_its_stop() {
         ),
     ] {
         let breaches = check_safety(&plan, &history(App::Complete, text), Duration::ZERO);
+        assert_eq!(promises(&breaches), expected, "{text}");
+    }
+}
+
+#[test]
+fn jump_of_a_clock_ages_only_the_frames_before_it() {
+    for (text, expected) in [
+        ("1:sent=0 2:jump=55 3:sent=1 4:sent=2", ""),
+        ("1:sent=0 2:jump=45 3:sent=1 4:sent=2", "lost-within-keep"),
+        ("0:jump=55 1:sent=0 3:sent=1 4:sent=2", "lost-within-keep"),
+    ] {
+        let history = history(App::Complete, &format!("{text} 9:gap=0 9:got=1 9:got=2"));
+        let breaches = check_safety(&plan(App::Complete), &history, Duration::ZERO);
         assert_eq!(promises(&breaches), expected, "{text}");
     }
 }

@@ -76,7 +76,10 @@ impl ActiveFaults {
                 self.shrinks
                     .insert(fault.number, network.shrink(node, kbit_per_s));
             }
-            Disturbance::Skew { ppm } => network.driver.skew(node, fault.lasts, ppm),
+            Disturbance::Skew { ppm } => {
+                network.driver.skew(node, fault.lasts, ppm);
+                network.record(Observation::Jumped(fault.lasts));
+            }
             Disturbance::Leave(app) => programs.end_receiver(network, app, node, false),
             Disturbance::Deploy(app) => network.deploy(app, node),
             Disturbance::CarryNothing => {
