@@ -24,11 +24,11 @@ function isTransient(error) {
   return error instanceof NodeGone || isRefusal;
 }
 
-/** The open attachments that may send. */
-const senders = new Set();
+const attachments = new Set();
 
 process.on("exit", () => {
-  for (const sender of senders) sender.drain();
+  for (const attachment of attachments) attachment.stopReceiving();
+  for (const attachment of attachments) attachment.drain();
 });
 
 /** An attachment on one connection. */
@@ -92,15 +92,23 @@ class Attachment {
     this.#attachedAt = performance.now();
     this.#session = await patiently(this.#options.patience, () => this.#attach());
     this.#run().catch((error) => this.#fail(error));
-    if (["source", "peer"].includes(this.#params.as)) senders.add(this);
+    attachments.add(this);
+  }
+
+  /** At exit, no sender may wait for this program to read. */
+  stopReceiving() {
+    if (this.#outbox.owed() === 0) return this.#connection.close();
+    this.#inbox.discard();
+    this.#grant();
   }
 
   /** Gives the outbox to the node, when the program ends without `close`. */
   drain() {
     try {
-      if (this.#outbox.deferred > 0) this.#outbox.drain(this.#session);
+      if (this.#outbox.owed() > 0) this.#outbox.drain(this.#session);
+      this.#connection.close();
     } catch (error) {
-      const loss = `the last ${this.#outbox.deferred} messages to ${this.app} may be lost`;
+      const loss = `the last ${this.#outbox.owed()} messages to ${this.app} may be lost`;
       console.error(`opus-ipc: ${loss}: ${(this.#error ?? error).message}`);
       process.exitCode ||= 1;
     }
@@ -193,7 +201,7 @@ class Attachment {
       await this.flush();
     } finally {
       this.#fail(this.#closed());
-      senders.delete(this);
+      attachments.delete(this);
       this.#inbox.messages = [];
       // The reply means that another program can become the source.
       const timer = setTimeout(() => this.#connection?.close(), DETACH_MS);

@@ -108,6 +108,11 @@ class Inbox {
     }
   }
 
+  /** Drops all messages, also later ones. */
+  discard() {
+    [this.messages, this.#bytes, this.ended] = [[], 0, true];
+  }
+
   pop() {
     this.#bytes -= this.messages[0].data.length;
     return this.messages.shift();

@@ -12,8 +12,10 @@ const { sleepSync } = require("./wire.js");
 const [BATCH_MAX, BATCH_BYTES_MAX] = [256, 512 << 10];
 // `send` returns before the node has a message, while less than this is on its way there.
 const [DEFERRED_MAX, DEFERRED_BYTES_MAX] = [1024, BATCH_BYTES_MAX];
-// A loop of sends lets the event loop write this often, and waits at most as long for it.
-const TURN_MS = 1;
+// The program may block its event loop after any send. So a send waits until its message is
+// written: each of the first ones after a pause, and later one in each turn. A stalled node ends
+// the wait.
+const [FIRST_SENDS, PAUSE_MS, TURN_MS, STALLED_MS] = [16, 10, 1, 500];
 // Sending pauses while this much is unacknowledged.
 const [KEPT_MAX, KEPT_BYTES_MAX] = [16_384, 16 << 20];
 // Pause between flushes.
@@ -33,11 +35,13 @@ function hasEnded(error, to) {
 /** Messages on their way. It outlives sessions; `sendAll` and `confirmAll` serve one each. */
 class Outbox {
   isComplete = true;
-  /** Messages whose `send` has returned, and that no node has accepted. */
-  deferred = 0;
+  /** Messages whose `send` has returned, and that no node has accepted yet. */
+  #deferred = 0;
   #deferredBytes = 0;
   #mayDefer = false;
   #turnAt = 0;
+  #firstSends = 0;
+  #isStalled = false;
   /** The generator of `#sendNext`, whether its call is in flight, and then that call's outcome. */
   #job;
   #isCalling = false;
@@ -65,20 +69,27 @@ class Outbox {
 
   /** Queues a message. Returns what its sender must wait for, if anything. */
   send(data, to) {
-    const isFull = this.deferred >= DEFERRED_MAX || this.#deferredBytes >= DEFERRED_BYTES_MAX;
+    const isFull = this.#deferred >= DEFERRED_MAX || this.#deferredBytes >= DEFERRED_BYTES_MAX;
     if (to || isFull || !this.#mayDefer) return this.push(data, to);
-    this.deferred += 1;
+    this.#deferred += 1;
     this.#deferredBytes += data.length;
     const message = { number: ++this.#count, data, isDeferred: true, again: undefined };
     if (this.#waiting.push(message) === 1) this.#changed.notify();
     return performance.now() < this.#turnAt ? undefined : this.#turn(message);
   }
 
-  /** A program that computes between its sends would hold them back. */
   async #turn(message) {
+    if (performance.now() > this.#turnAt + PAUSE_MS) this.#firstSends = FIRST_SENDS;
     this.#turnAt = performance.now() + TURN_MS;
-    await this.#changed.until(() => message.again, TURN_MS);
-    this.#turnAt = performance.now() + TURN_MS;
+    this.#firstSends -= 1;
+    const timeout = this.#isStalled ? TURN_MS : STALLED_MS;
+    this.#isStalled = !(await this.#changed.until(() => message.again, timeout));
+    this.#turnAt = performance.now() + (this.#firstSends > 0 ? 0 : TURN_MS);
+  }
+
+  /** Returns the number of messages whose `send` has returned, and that no node has. */
+  owed() {
+    return this.#waiting.filter(({ caller, last }) => !caller && !last).length;
   }
 
   /** Queues a message. Resolves when the node has accepted it. */
@@ -144,12 +155,12 @@ class Outbox {
     }
   }
 
-  /** Gives the deferred messages to the node. It blocks, and needs no event loop. */
+  /** Gives the owed messages to the node. It blocks, and needs no event loop. */
   drain(session) {
     const { connection } = session;
     if (connection.lost) throw connection.lost;
     connection.wire.block(this.#patienceMs);
-    while (this.deferred > 0) {
+    while (this.owed() > 0) {
       while (this.#isCalling) connection.read();
       sleepSync(this.#step(session));
     }
@@ -164,7 +175,7 @@ class Outbox {
     this.#job = job;
     if (typeof value === "number") return value;
     const end = (outcome) => {
-      [this.#isCalling, this.#outcome] = [false, outcome];
+      [this.#isCalling, this.#isStalled, this.#outcome] = [false, false, outcome];
       this.#changed.notify();
     };
     const params = { att: session.att, ...value };
@@ -278,7 +289,7 @@ class Outbox {
   #finish(message, refusal) {
     if (message.isDeferred) {
       message.isDeferred = false;
-      this.deferred -= 1;
+      this.#deferred -= 1;
       this.#deferredBytes -= message.data.length;
     }
     if (!refusal && (this.isComplete || message.to)) {

@@ -269,8 +269,8 @@ check("a receiver of one stream ends without its source", { patience: 1 }, async
 check("a node that stays away is an error", { patience: 0.3 }, async (_, b) => {
   const [publisher, subscriber] = await feed(b, b);
   await lab.kill("b");
-  await assert.rejects(publisher.send("lost"), /NodeGone: .*waited 0.3 s/);
   await assert.rejects(collect(subscriber), NodeGone);
+  await assert.rejects(publisher.send("lost"), /NodeGone: .*waited 0.3 s/);
   await assert.rejects(b.call("node.status"), NodeGone);
   await lab.start("b");
   await eventually(() => publisher.sinks(1));
@@ -279,14 +279,14 @@ check("a node that stays away is an error", { patience: 0.3 }, async (_, b) => {
 });
 
 /** Starts a program that has the publisher `out` at node `b`, and never closes it. */
-function program(app, code, run = "main()") {
+function program(app, code, run = "main()", start = "await out.sinks(1);") {
   const source = `
     const fs = require("node:fs");
     const line = () => fs.readSync(0, Buffer.alloc(1));
     async function main() {
       const node = await require("opus-ipc").connect(${JSON.stringify(lab.socket("b"))});
       const out = await node.publish("${app}");
-      await out.sinks(1);
+      ${start}
       ${code}
     }
     ${run}`;
@@ -342,17 +342,33 @@ check("a loss at exit sets the exit code", {}, async (a) => {
   assert.equal(code, 1);
 });
 
-check("a program that blocks between sends holds none back", {}, async (a) => {
+check("a program that blocks after a few sends holds none back", {}, async (a) => {
   const subscriber = await a.subscribe(await lab.deploy("multicast", COMPLETE));
-  const code = "for (let n = 0; line(); n++) await out.send(String(n)); process.exit()";
+  const code = `
+    await out.send("first"), await out.flush();
+    while (line()) for (const it of "abc") await out.send(it);
+    process.exit();`;
   const [child, ended] = program(subscriber.app, code);
-  for (const n of range(3)) {
+  await take(subscriber, 1);
+  for (const _ of range(3)) {
     await sleep(100);
     child.stdin.write("?");
-    assert.deepEqual(texts(await take(subscriber, 1)), [`${n}`]);
+    assert.deepEqual(texts(await take(subscriber, 3)), ["a", "b", "c"]);
   }
   child.stdin.end();
   await ended;
+});
+
+check("the exit does not wait for the program's own subscriber", {}, async () => {
+  const app = await lab.deploy("multicast", `${COMPLETE}[delivery]\nstall_ms = 600000\n`);
+  const code = `
+    const fill = async () => { for (;;) await out.send(Buffer.alloc(4096)); };
+    await node.subscribe(out.app);
+    await out.sinks(1);
+    setTimeout(() => process.exit(), 2000);
+    await fill();`;
+  const [, ended] = program(app, code, "main()", "");
+  assert.deepEqual(await ended, [[0, null], ""]);
 });
 
 check("send resolves before the node answers, until the outbox is full", {}, async (a, b) => {

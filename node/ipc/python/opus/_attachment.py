@@ -63,6 +63,7 @@ class Attachment:
         self._error: Exception | None = None
         self._task: asyncio.Future[None] | None = None
         self._closing: asyncio.Future[None] | None = None
+        self._is_draining = False
         self._is_complete_group = False
         self._has_source = False
         self._on_close: Callable[[], None] = lambda: None
@@ -90,8 +91,7 @@ class Attachment:
         self._attached_at = time.monotonic()
         self._session = await patiently(self._patience, self._attach)
         self._task = asyncio.ensure_future(self._run(self._session))
-        if isinstance(self, Sender):
-            _exit.register(self._drain)
+        _exit.register(self._drain)
 
     async def _attach(self) -> Session:
         connection = Connection(await Wire.open(self._paths))
@@ -126,37 +126,39 @@ class Attachment:
         self._inbox.stops_at_end = not self._follow and not has_many
         self._is_complete_group = is_complete and has_many
 
-    async def _run(self, session: Session) -> None:
+    async def _run(self, session: Session | None) -> None:
         try:
             while True:
-                await self._serve(session)
+                if session:
+                    await self._serve(session)
                 session = await self._reattach()
                 self._session, self._error = session, None
                 self._changed.notify()
+        except asyncio.CancelledError:
+            # The end of `asyncio.run` cancels all tasks, and waits for them.
+            await self._drain()
+            raise
         except Exception as error:
             log.warning("left %s: %s", self.app, error)
             self._fail(error)
 
     async def _serve(self, session: Session) -> None:
         """Moves frames until the connection or the attachment ends."""
-        jobs = [self._listen, self._outbox.send_all, self._outbox.confirm_all]
+        jobs = [self._outbox.send_all, self._outbox.confirm_all]
+        if not self._is_draining:
+            jobs.insert(0, self._listen)
         if self._inbox.stops_at_end and self._params["as"] == "sink":
             jobs += [self._watch_source, self._await_source]
         tasks = [asyncio.ensure_future(job(session)) for job in jobs]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        except asyncio.CancelledError:
-            # The end of `asyncio.run` cancels all tasks.
-            self._drain()
-            self._fail(self._error or Closed(f"the attachment to {self.app} was cancelled"))
-            raise
-        finally:
             self._session = None
             session.connection.close(Interrupted("the attachment ended"))
+            self._outbox.rewind()
+        finally:
             for task in tasks:
                 task.cancel()
             results = await asyncio.gather(*tasks, return_exceptions=True)
-            self._outbox.rewind()
         for result in results:
             is_transient = isinstance(result, Refused) and result.code in TRANSIENT
             if isinstance(result, Exception) and not (is_transient or isinstance(result, NodeGone)):
@@ -164,19 +166,39 @@ class Attachment:
             if isinstance(result, Refused) and result.code == "busy":
                 self._fail(result)  # It has been so for `patience`.
 
-    def _drain(self) -> None:
+    async def _drain(self) -> None:
         """Gives the outbox to the node, when the program ends without `close`."""
-        if not _exit.unregister(self._drain) or not self._outbox.deferred():
+        if not (_exit.unregister(self._drain) and self._task):
             return
+        self._outbox.seal()
+        loop = asyncio.get_running_loop()
+        is_orphan = self._task is asyncio.current_task() or self._task.get_loop() is not loop
+        if is_orphan:
+            self._task, self._is_draining = None, True
+        if is_orphan and self._outbox.owed():
+            if self._session and not self._session.connection.lost:
+                self._session.connection.wire.watch(self._session.connection.read)
+            self._task = loop.create_task(self._run(self._session))
         try:
-            if not self._session:
-                raise self._error or NodeGone("the node is away")
-            self._outbox.drain(self._session)
-        except Error as error:
-            _exit.fail(f"{self._loss()}: {error}")
+            await self._hand_over()
+        finally:
+            self._report_loss(_exit.fail)
+            if is_orphan:
+                self._abort()
+                await asyncio.gather(*filter(None, [self._task]), return_exceptions=True)
 
-    def _loss(self) -> str:
-        return f"the last {self._outbox.deferred()} messages to {self.app} may be lost"
+    async def _hand_over(self) -> None:
+        """Waits until the node has all messages whose `send` has returned, or until an error."""
+        if self._outbox.owed():
+            # Two members that end together must not wait for each other to read.
+            self._inbox.discard()
+            self._grant(0)
+        await self._changed.until(lambda: self._error or not self._outbox.owed())
+
+    def _report_loss(self, report: Callable[[str], None]) -> None:
+        if count := self._outbox.owed():
+            cause = self._error or "interrupted"
+            report(f"the last {count} messages to {self.app} may be lost: {cause}")
 
     async def _listen(self, session: Session) -> None:
         """Returns or raises when the attachment ends. The stream of its lease ends with it."""
@@ -299,14 +321,10 @@ class Attachment:
     async def _leave(self, kind: object) -> None:
         is_clean = kind is None
         try:
-            if kind in (SystemExit, GeneratorExit):
-                # These are no failures, so the program relies on the sends that have returned.
-                await self._changed.until(lambda: not self._outbox.deferred() or self._error)
-                if self._outbox.deferred():
-                    self._check()
             if is_clean:
                 await self._finish()
             else:
+                await self._hand_over()
                 # No end marker: receivers must not take an aborted stream for a whole one.
                 with contextlib.suppress(Error, asyncio.TimeoutError):
                     await asyncio.wait_for(self._flush(), ABORT_S)
@@ -318,13 +336,14 @@ class Attachment:
             if is_clean:
                 self._outbox.check_receivers()
         finally:
+            if _exit.unregister(self._drain):
+                is_told = is_clean or (isinstance(kind, type) and issubclass(kind, Error))
+                self._report_loss(log.warning if is_told else _exit.fail)
             self._abort()
             if self._task:
                 await asyncio.wait([self._task])
 
     def _abort(self) -> None:
-        if _exit.unregister(self._drain) and self._outbox.deferred():
-            log.warning("%s", self._loss())
         self._fail(Closed(f"the attachment to {self.app} is closed"))
         self._inbox.messages.clear()
         if self._task:
@@ -431,7 +450,8 @@ class Receiver(Attachment):
         self._grant, session.connection.on_read = grant, on_read
         timer = asyncio.get_running_loop().call_later(CONFIRM_S, on_timeout)
         try:
-            await end
+            # Credit must go on while the outbox drains. The stream ends with the connection.
+            await asyncio.shield(end)
         finally:
             timer.cancel()
 

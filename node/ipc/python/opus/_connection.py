@@ -117,7 +117,7 @@ class Signal:
 class Wire:
     """A socket that carries frames of opus-ipc/1.
 
-    It has buffers of its own, so that it can go on after its event loop has ended.
+    It has buffers of its own, so that it can move on when its event loop has ended.
     """
 
     def __init__(self, path: str):
@@ -240,11 +240,12 @@ class Wire:
     def _lost(self) -> Interrupted:
         return Interrupted(f"lost the connection to the node at {self.path}")
 
-    def block(self, timeout: float) -> None:
-        """Makes `write` and `take` wait for the socket, instead of using the event loop."""
-        if self.socket.fileno() >= 0:
-            self.socket.settimeout(timeout)
-            self._send()
+    def watch(self, on_readable: Callable[[], None]) -> None:
+        """Makes the running event loop serve the socket."""
+        self._loop = asyncio.get_running_loop()
+        self._loop.add_reader(self.socket, on_readable)
+        if self._unsent:
+            self._loop.add_writer(self.socket, self._on_writable)
 
     def close(self) -> None:
         if self.socket.fileno() >= 0 and not self._loop.is_closed():
@@ -253,7 +254,7 @@ class Wire:
         self.socket.close()
 
 
-OnEnd = Callable[[Any], None]
+Handler = Callable[[Any], object]
 
 
 class Connection:
@@ -265,16 +266,10 @@ class Connection:
         # Called after the items of each read.
         self.on_read: Callable[[], None] = lambda: None
         self._number = 0
-        self._calls: dict[int, tuple[OnEnd, Callable[[Any], None] | None]] = {}
-        asyncio.get_running_loop().add_reader(wire.socket, self.read)
+        self._calls: dict[int, tuple[Handler, Handler]] = {}
+        wire.watch(self.read)
 
-    def begin(
-        self,
-        method: str,
-        params: dict[str, Any],
-        on_end: OnEnd,
-        on_item: Callable[[Any], None] | None = None,
-    ) -> int:
+    def begin(self, method: str, params: dict[str, Any], on_end: Handler, on_item: Handler) -> int:
         """Sends a request, and returns its number. `on_end` gets the result or an exception."""
         if self.lost:
             raise self.lost
@@ -295,8 +290,8 @@ class Connection:
             elif self._calls.pop(number, None):
                 self.wire.write(CANCEL, number)
 
-        on_item = on_item or (lambda _: result.cancel())
-        number = self.begin(method, params, partial(settle, result), on_item)
+        on_end = partial(settle, result)
+        number = self.begin(method, params, on_end, on_item or (lambda _: result.cancel()))
         result.add_done_callback(on_done)
         return number, result
 
@@ -315,10 +310,10 @@ class Connection:
         try:
             for frame in self.wire.take():
                 kind, number = frame[0], frame[1]
-                if call := self._calls.get(number):
-                    if kind == ITEM and call[1]:
+                if kind in (RES, ERR, ITEM, END) and (call := self._calls.get(number)):
+                    if kind == ITEM:
                         call[1](frame[2])
-                    elif kind in (RES, ERR, END):
+                    else:
                         del self._calls[number]
                         is_fault = kind == ERR or (kind == END and "code" in frame[2])
                         call[0](refusal(frame[2]) if is_fault else frame[2])

@@ -7,10 +7,10 @@ import atexit
 import logging
 import os
 import sys
-import threading
+from collections.abc import Awaitable
 from typing import Callable
 
-Drain = Callable[[], None]
+Drain = Callable[[], Awaitable[None]]
 
 _drains: dict[Drain, asyncio.AbstractEventLoop] = {}
 
@@ -22,7 +22,7 @@ def can_drain() -> bool:
 
 
 def register(drain: Drain) -> None:
-    """Calls `drain` at exit: in the current event loop, or without it if that has stopped."""
+    """Runs `drain` at exit: in the current event loop, or in a new one if that has stopped."""
     _drains[drain] = asyncio.get_running_loop()
 
 
@@ -33,29 +33,35 @@ def unregister(drain: Drain) -> bool:
 
 def fail(cause: str) -> None:
     """Reports an error that no call is left to raise, and makes the exit code 1."""
+    logging.getLogger("opus").error("%s", cause)
+
     import ctypes
 
-    logging.getLogger("opus").error("%s", cause)
     # Python's exit handlers cannot set the code, and `os._exit` would skip the program's own
     # clean-up. Those of C run after that.
     libc = ctypes.CDLL(None)
     libc["__cxa_atexit"](libc["_exit"], ctypes.c_void_p(1), None)
 
 
-def _drain_in(loop: asyncio.AbstractEventLoop, drain: Drain) -> None:
-    done = threading.Event()
-    loop.call_soon_threadsafe(drain)
-    loop.call_soon_threadsafe(done.set)
-    while loop.is_running() and not done.wait(0.1):
-        pass
+async def _run_all(drains: list[Drain]) -> None:
+    """Runs them together, because a sender may wait for a receiver of the same program."""
+    await asyncio.gather(*(drain() for drain in drains))
 
 
 @atexit.register
 def _drain_all() -> None:
-    for drain, loop in list(_drains.items()):
-        if loop.is_running():
-            _drain_in(loop, drain)
-        drain()
+    by_loop: dict[asyncio.AbstractEventLoop | None, list[Drain]] = {}
+    for drain, its_loop in list(_drains.items()):
+        by_loop.setdefault(its_loop if its_loop.is_running() else None, []).append(drain)
+
+    try:
+        for loop, drains in by_loop.items():
+            if loop:
+                asyncio.run_coroutine_threadsafe(_run_all(drains), loop).result()
+            else:
+                asyncio.run(_run_all(drains))
+    except KeyboardInterrupt:
+        fail("interrupted before the node had all messages")
 
 
 os.register_at_fork(after_in_child=_drains.clear)

@@ -161,6 +161,11 @@ class Inbox:
             self.messages.append(Frame(b"", source, track.seq, gap=True))
         track.is_reported = True
 
+    def discard(self) -> None:
+        """Drops all messages, also later ones."""
+        self.messages.clear()
+        self._bytes, self.ended = 0, True
+
     def pop(self) -> Frame:
         self._bytes -= len(self.messages[0].data)
         return self.messages.popleft()

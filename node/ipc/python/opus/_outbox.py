@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any, Callable, Generator, TypeVar, Union
 
 from . import _exit
-from ._connection import HANDSHAKE_S, LOOKUP_S, RETRY_S, Connection, Signal, settle
+from ._connection import LOOKUP_S, RETRY_S, Connection, Signal, settle
 from ._types import Interrupted, Refused
 
 log = logging.getLogger("opus")
@@ -21,8 +21,9 @@ log = logging.getLogger("opus")
 BATCH_MAX, BATCH_BYTES_MAX = 256, 512 << 10
 # `send` returns before the node has a message, while less than this is on its way there.
 DEFERRED_MAX, DEFERRED_BYTES_MAX = 1024, BATCH_BYTES_MAX
-# A loop of sends lets the event loop write this often, and waits at most as long for it.
-TURN_S = 0.001
+# The program may block its event loop after any send. So a send waits until its message is written:
+# each of the first ones after a pause, and later one in each turn. A stalled node ends the wait.
+FIRST_SENDS, PAUSE_S, TURN_S, STALLED_S = 16, 0.01, 0.001, 0.5
 # Sending pauses while this much is unacknowledged.
 KEPT_MAX, KEPT_BYTES_MAX = 16_384, 16 << 20
 # Pause between flushes.
@@ -72,8 +73,11 @@ class _Entry:
     def is_awaited(self) -> bool:
         return self.accepted is not None and not self.accepted.done()
 
+    def is_cancelled(self) -> bool:
+        return self.accepted is not None and self.accepted.cancelled()
+
     def is_withdrawn(self) -> bool:
-        return self.accepted is not None and self.accepted.cancelled() and not self.again
+        return self.is_cancelled() and not self.again
 
 
 def _has_ended(error: Refused, to: bytes | None) -> bool:
@@ -104,9 +108,9 @@ class Outbox:
         self._offered_bytes = 0
         self._takes_offers = self._is_woken = False
         self._is_sealed = not _exit.can_drain()
-        # The deferred messages that are no longer among the offered ones.
+        # Deferred messages, other than the offered ones, that no node has accepted yet.
         self._deferred = self._deferred_bytes = 0
-        self._turn_at = 0.0
+        self._turn_at, self._first_sends, self._is_stalled = 0.0, 0, False
         self._connection: Connection | None = None
         self._payload_max = 0
         self._job: Job[None] | None = None
@@ -145,9 +149,10 @@ class Outbox:
             wake()
         return True
 
-    def deferred(self) -> int:
+    def owed(self) -> int:
         """Returns the number of messages whose `send` has returned, and that no node has."""
-        return self._deferred + len(self._offered)
+        owed = (it for it in self._waiting if not (it.is_awaited() or it.is_cancelled()))
+        return len(self._offered) + sum(len(it.data) for it in owed if not it.last)
 
     async def send(self, data: bytes, to: bytes | None) -> None:
         """Queues a message. Waits for the node if it is direct, or if there is no room."""
@@ -155,16 +160,21 @@ class Outbox:
             # Notices a node that has ended since the event loop last ran.
             self._connection.read()
             self._takes_offers = not self._connection.lost
-        # A signal may have interrupted `offer` before its wake-up.
-        self._turn_at, self._is_woken = float("inf"), False
-        is_taken = to is None and self.offer(data, self._changed.notify)
+        if time.monotonic() > self._turn_at + PAUSE_S:
+            self._first_sends = FIRST_SENDS
+        self._turn_at = float("inf")
+        is_taken = to is None and self.offer(data, lambda: None)
         self._turn_at = time.monotonic() + TURN_S
+        self._first_sends -= 1
         if is_taken:
-            # A program that computes or sleeps between its sends would hold them back.
-            await self._changed.until(self._is_written, TURN_S)
+            self._collect()
+            self._changed.notify()
+            message = self._waiting[-1]
+            timeout = TURN_S if self._is_stalled else STALLED_S
+            self._is_stalled = not await self._changed.until(lambda: message.again, timeout)
         else:
             await self.push(data, to)
-        self._turn_at = time.monotonic() + TURN_S
+        self._turn_at = time.monotonic() + (0 if self._first_sends > 0 else TURN_S)
 
     def push(self, data: bytes, to: bytes | None, last: bool = False) -> asyncio.Future[None]:
         """Queues a message. The result completes when the node has accepted it."""
@@ -225,7 +235,7 @@ class Outbox:
             self._begin_stream()
         for message in failed:
             assert message.accepted
-            message.accepted.set_exception(error)
+            settle(message.accepted, error)
 
     async def send_all(self, session: Session) -> None:
         def is_due() -> object:
@@ -240,15 +250,6 @@ class Outbox:
             if pause := self._step(session):
                 await asyncio.sleep(pause)
             self._changed.notify()
-
-    def drain(self, session: Session) -> None:
-        """Gives the deferred messages to the node. It blocks, and needs no event loop."""
-        self.seal()
-        session.connection.wire.block(max(self._patience, HANDSHAKE_S))
-        while self._deferred:
-            while self._call:
-                session.connection.read()
-            time.sleep(self._step(session))
 
     async def confirm_all(self, session: Session) -> None:
         while True:
@@ -291,9 +292,6 @@ class Outbox:
         size = sum(map(len, data))
         self._waiting.append(_Entry(self.count, data, size, to, last, accepted, not accepted))
 
-    def _is_written(self) -> bool:
-        return not self._offered and (not self._waiting or self._waiting[-1].again)
-
     def _step(self, session: Session) -> float:
         """Runs the job up to its next call, or its end. Returns the pause that it needs."""
         job = self._job = self._job or self._send_next(session)
@@ -306,11 +304,11 @@ class Outbox:
         if not isinstance(step, dict):
             return step
         params = {"att": session.att, **step}
-        self._call = session.connection.begin("frames.send", params, self._on_end)
+        self._call = session.connection.begin("frames.send", params, self._on_end, lambda _: None)
         return 0
 
     def _on_end(self, outcome: Any) -> None:
-        self._call, self._outcome = None, outcome
+        self._call, self._outcome, self._is_stalled = None, outcome, False
         self._changed.notify()
 
     def _begin_stream(self) -> None:

@@ -329,8 +329,8 @@ class Node(_Blocking):
             # Python sets `last_value` when an exception ends the program.
             try:
                 self._run(lambda: self._inner.__aexit__(getattr(sys, "last_value", None)))
-            except aio.Error as error:
-                _exit.fail(f"closing failed: {error}")
+            except (aio.Error, KeyboardInterrupt) as error:
+                _exit.fail(f"closing failed: {error!r}")
 
 
 def connect(

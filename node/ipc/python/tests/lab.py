@@ -95,9 +95,9 @@ class Lab:
                 self._nodes[name] = subprocess.Popen(command, stderr=log, **self._options)
         return eventually(lambda: self.call(name, "node.status")["listen"])[0]
 
-    def kill(self, name):
+    def kill(self, name, how=signal.SIGKILL):
         node = self._nodes.pop(name)
-        node.kill()
+        node.send_signal(how)
         node.wait()
 
     @contextlib.contextmanager

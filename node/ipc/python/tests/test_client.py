@@ -293,6 +293,14 @@ class Restarts(Case):
         self.assertEqual([int(frame.data[:3]) for frame in frames], list(range(600)))
         self.assertFalse(any(frame.gap or frame.duplicate for frame in frames))
 
+    def test_attachments_survive_an_orderly_restart(self):
+        publisher, subscriber = self.feed(self.b, self.b)
+        lab.kill("b", signal.SIGTERM)
+        lab.start("b")
+        publisher.sinks(at_least=1)
+        publisher.send(b"back")
+        self.assertEqual(data(subscriber, 1), [b"back"])
+
     def patient(self):
         return "[delivery]\npatience_ms = 30000\n"
 
@@ -367,17 +375,22 @@ def main(then=lambda: None):
         code += "context.Process(target=main, args=[lambda: os._exit(0)]).start()"
         self.delivers_all(self.BLOCKING + code)
 
-    def test_loss_at_exit_sets_the_exit_code(self):
-        app = lab.deploy("multicast", COMPLETE)
-        code = """
+    def stranded(self, app, patience, end):
+        """Returns a program whose node has died with the second message in the outbox."""
+        code = f"""
 async def main():
-    out = await (await opus.aio.connect(path, patience=0.1)).publish(app)
-    await out.send(b"first")
-    await out.flush()
-    print(flush=True), input()
-    await out.send(b"second")
-    print(flush=True), input()
-asyncio.run(main())
+    async with contextlib.AsyncExitStack() as stack:
+        out = await (await opus.aio.connect(path, patience={patience})).publish(app)
+        await out.sinks(1)
+        await out.send(b"first")
+        await out.flush()
+        print(flush=True), input()
+        await out.send(b"second")
+        print(flush=True), input()
+        {end}
+import contextlib
+with contextlib.suppress(asyncio.CancelledError):
+    asyncio.run(main())
 """
         program = self.program(code, app)
         program.stdout.readline()
@@ -385,18 +398,36 @@ asyncio.run(main())
             print(file=program.stdin, flush=True)
             program.stdout.readline()
             lab.kill("b")
-        self.assertRegex(program.communicate("\n")[1], f"the last 1 messages to {app}.* may be lost")
-        self.assertEqual(program.returncode, 1)
+        print(file=program.stdin, flush=True)
+        return program
 
-    def test_program_that_blocks_between_sends_holds_none_back(self):
+    ENDS = "pass", "stack.push_async_exit(out); raise asyncio.CancelledError"
+
+    def test_loss_at_exit_sets_the_exit_code(self):
+        for end in self.ENDS:
+            lab.start("b")
+            subscriber = self.a.subscribe(lab.deploy("multicast", COMPLETE))
+            program = self.stranded(subscriber.app, 0.1, end)
+            self.assertRegex(program.communicate()[1], "the last 1 messages to .* may be lost")
+            self.assertEqual(program.returncode, 1)
+
+    def test_exit_waits_for_a_node_that_restarts(self):
+        for end in self.ENDS:
+            subscriber = self.a.subscribe(lab.deploy("multicast", COMPLETE))
+            program = self.stranded(subscriber.app, TIMEOUT_S, end)
+            self.assertRaises(subprocess.TimeoutExpired, program.wait, 2.5)
+            lab.start("b")
+            self.assertEqual((program.communicate()[1], program.returncode), ("", 0))
+
+    def test_program_that_blocks_after_a_few_sends_holds_none_back(self):
         app = lab.deploy("multicast", COMPLETE)
         subscriber = self.a.subscribe(app)
-        code = "messages = (line.strip() for line in sys.stdin)" + self.MAIN + "asyncio.run(main())"
-        program = self.program(code, app)
-        for word in "one", "two", "three":
+        code = "messages = (word for line in sys.stdin for word in line.split())"
+        program = self.program(code + self.MAIN + "asyncio.run(main())", app)
+        for line in "one", "two three four", "five six":
             time.sleep(0.1)
-            print(word, file=program.stdin, flush=True)
-            self.assertEqual(data(subscriber, 1), [word.encode()])
+            print(line, file=program.stdin, flush=True)
+            self.assertEqual(data(subscriber, len(line.split())), line.encode().split())
 
     def test_signal_handler_may_close_a_busy_publisher(self):
         app = lab.deploy("multicast", COMPLETE)
