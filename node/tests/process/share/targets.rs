@@ -32,9 +32,13 @@ async fn send_byte(to: SocketAddr) -> TcpStream {
 async fn first_connection_of_each_kind_of_server_is_a_client() {
     let bench = Bench::new();
     let _nodes = bench.nodes(["a"], "").await;
+    // `share` prefers 127.0.0.1, so no other test may listen there on the unusual server's port.
+    let reserved = tokio::net::TcpSocket::new_v4().unwrap();
+    reserved.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let port = reserved.local_addr().unwrap().port();
     let mut servers = Vec::new();
-    for ip in ["127.0.0.1", "127.0.0.5", "127.0.0.1"] {
-        servers.push(TcpListener::bind((ip, 0)).await.unwrap());
+    for address in [("127.0.0.1", 0), ("127.0.0.5", port), ("127.0.0.1", 0)] {
+        servers.push(TcpListener::bind(address).await.unwrap());
     }
     let [usual, unusual, named] = [0, 1, 2].map(|it| servers[it].local_addr().unwrap().port());
     let unix = UnixListener::bind(bench.path("app.sock")).unwrap();
